@@ -117,6 +117,11 @@ def _with_effect(cause: Finding, effect: Finding) -> Finding:
     )
 
 
+def own_findings(findings: Iterable[Finding], may: May) -> list[Finding]:
+    """Return the findings about a team's own groups and programs. It learns nothing of the others, not even a count."""
+    return [each for each in findings if each.needs and all(may(*need) for need in each.needs)]
+
+
 def shown_to(findings: Iterable[Finding], may: May) -> tuple[Problem, ...]:
     """Return the problems that a user sees. Hidden ones are counted, so that the cluster does not look healthy."""
     problems: list[Problem] = []

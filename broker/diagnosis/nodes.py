@@ -108,8 +108,9 @@ def _absence(node: "NodeDescription", cluster: "ClusterDescription", topics: "To
     if _is_explained_by_outlier(node, cluster):
         return
     if node.details is None:
-        reason = f": {node.problem.rstrip('.')}" if node.problem else ""
-        text = f"n{number} at {endpoint.host}:{endpoint.port} does not answer{reason}."
+        address = f"{endpoint.host}:{endpoint.port}"
+        reason = f": {node.problem.replace(f'{address}: ', '').rstrip('.')}" if node.problem else ""
+        text = f"n{number} at {address} does not answer{reason}."
         remedy = f"Start it, or read its log. {_if_it_stays_away(node, cluster, topics)}".strip()
         yield Finding(ERROR, "OTTLA-NODE-SILENT", of_node(number), text, remedy, cause="quorum")
     elif endpoint.fenced:

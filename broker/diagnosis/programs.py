@@ -5,7 +5,9 @@ from shlex import quote
 from typing import NamedTuple
 
 from ottla.client.administration.configs import history_loss
+from ottla.common.dead_letters import retry_group
 from ottla.common.figures import Figure
+from ottla.common.messages import show_duration
 
 from .findings import ADVICE, WARNING, Finding, Need
 from .readers import retry_remedy
@@ -20,6 +22,7 @@ class FailingConnector(NamedTuple):
     workers: str
     name: str
     cause: str
+    has_worker: bool = True
 
 
 class FailedApplication(NamedTuple):
@@ -27,6 +30,7 @@ class FailedApplication(NamedTuple):
 
     name: str
     error: str
+    time_ms: int = 0
 
 
 class DeadLetters(NamedTuple):
@@ -48,23 +52,28 @@ class IndexedTopic(NamedTuple):
 
 def connector_problems(connectors: Iterable[FailingConnector]) -> Iterator[Finding]:
     """Report failing connectors. Their errors are for the users who may read the topics of the workers."""
-    for workers, name, cause in connectors:
+    for workers, name, cause, has_worker in connectors:
         which = quote(name) + ("" if workers == DEFAULT_WORKERS else f" --group {quote(workers)}")
         text = f"The connector {name} fails. {cause.rstrip('.')}."
         remedy = (
             f"To see its tasks: ottla connect show {which}. If they have stopped, remove the cause, and then: "
             f"ottla connect restart {which}"
         )
+        if not has_worker:
+            remedy = f"Start a worker: ottla connect start{which.removeprefix(quote(name))}"
         needs: tuple[Need, ...] = (("read", "topic", f"{workers}-status"), ("read", "topic", f"{workers}-configs"))
         facts = {"workers": workers}
         yield Finding(WARNING, "OTTLA-CONNECTOR-FAILING", f"connector:{name}", text, remedy, facts, needs=needs)
 
 
-def application_problems(applications: Iterable[FailedApplication]) -> Iterator[Finding]:
+def application_problems(applications: Iterable[FailedApplication], now_ms: int) -> Iterator[Finding]:
     """Report Streams applications that have crashed."""
-    for name, error in applications:
-        text = f"The Streams application {name} has failed: {error.rstrip('.')}."
-        remedy = f"Remove the cause, and start its workers again. To see what waits: ottla streams top {quote(name)}"
+    for name, error, time_ms in applications:
+        ago = show_duration(max(0, now_ms - time_ms) / 1000)
+        text = f"The Streams application {name} failed {ago} ago: {error.rstrip('.')}."
+        remedy = (
+            f"Remove the cause, and start its workers again. If it is retired for good: ottla topic rm {name}-roster"
+        )
         need: Need = ("read", "topic", f"{name}-roster")  # the error may contain a record's data
         yield Finding(WARNING, "OTTLA-APPLICATION-FAILED", f"streams:{name}", text, remedy, needs=(need,))
 
@@ -77,7 +86,7 @@ def dead_letter_problems(found: Iterable[DeadLetters]) -> Iterator[Finding]:
             text = f"{owner} has {count.text('dead letter')} that nobody has retried."
             remedy = "Find out why the records failed: ottla streams dead PROGRAM. Then add --retry or --dismiss."
             if kind == "connector":
-                remedy = retry_remedy(f"ottla connect dead {quote(name)}", topic)
+                remedy = retry_remedy(f"ottla connect dead {quote(name)}", topic, retry_group(topic))
             need: Need = ("describe", "topic", topic)
             yield Finding(WARNING, "OTTLA-DEAD-LETTERS", f"{kind}:{name}", text, remedy, needs=(need,))
 

@@ -41,7 +41,8 @@ def _mixed_dead_letters(group: QueueGroup) -> Iterator[Finding]:
         text = f"{group.name} sends the dead letters of {some_of(topics)} to {target}, whose readers see them all."
         change = f"ottla queue set -g {quote(group.name)} --dead-letters {quote(PER_TOPIC)}"
         remedy = f"Retry its dead jobs, and then give each topic its own: {change}"
-        yield reader_finding(ADVICE, "OTTLA-DEAD-LETTERS", group.name, topics[0], text, remedy)
+        finding = reader_finding(ADVICE, "OTTLA-DEAD-LETTERS", group.name, target, text, remedy)
+        yield finding._replace(needs=(*finding.needs, *(("describe", "topic", topic) for topic in topics)))
 
 
 def _of_queue(queue: "QueueDescription", now_ms: int) -> Iterator[tuple[Severity, str, str, str]]:

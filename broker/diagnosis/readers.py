@@ -1,9 +1,10 @@
 """Reports groups that make no progress, records that retention deletes unread, and dead letters that wait."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from shlex import quote
 
 from ottla.client.administration.progress_texts import dead_warning, loss_warning, risk_warning, summary
+from ottla.common.dead_letters import configured_topic, queue_retry_group
 from ottla.common.messages import show_duration
 from ottla.protocol.problems import Severity
 from ottla.protocol.progress import Progress, most_urgent_first
@@ -23,14 +24,20 @@ def reader_finding(severity: Severity, code: str, group: str, topic: str, text: 
     return Finding(severity, code, f"group:{group}", text, remedy, {"group": group, "topic": topic}, needs=needs)
 
 
-def reader_problems(rows: Iterable[Progress], now_ms: int, is_mirrored: Callable[[str], bool]) -> Iterator[Finding]:
+def reader_problems(
+    rows: Iterable[Progress],
+    now_ms: int,
+    is_mirrored: Callable[[str], bool],
+    group_configs: Mapping[str, Mapping[str, str]],
+) -> Iterator[Finding]:
     """Report the problems of all groups, those of the most urgent group first."""
     notable = (
         each for each in rows if each.status != "caught-up" or each.expired or each.risk or each.dead or each.dropped
     )
     for each in sorted(notable, key=most_urgent_first):
         if each.members or not is_mirrored(each.topic):  # otherwise it reads the source
-            found = (*_losses(each, now_ms, is_mirrored=is_mirrored(each.topic)), *_stall(each, now_ms))
+            stored_in = configured_topic(group_configs.get(each.group, {}), each.topic)
+            found = (*_losses(each, now_ms, stored_in, is_mirrored=is_mirrored(each.topic)), *_stall(each, now_ms))
             for severity, code, text, remedy in found:
                 text = f"{each.group} in {each.topic}: {text}"
                 finding = reader_finding(severity, code, each.group, each.topic, text, remedy)
@@ -45,9 +52,10 @@ def _of_program(finding: Finding, progress: Progress) -> Finding:
     return finding
 
 
-def retry_remedy(command: str, topic: str) -> str:
-    """Return the remedy for the dead letters in ``topic``, which ``command`` lists."""
-    return f"Find out why they failed: {command}. Then add --retry, or delete them: ottla topic trim {topic} --to end"
+def retry_remedy(command: str, topic: str, retry_group: str) -> str:
+    """Return the remedy for dead letters that ``command`` lists. Other queues may share their ``topic``."""
+    dismiss = f"ottla group seek {quote(retry_group)} -t {topic} --to end"
+    return f"Find out why they failed: {command}. Then add --retry, or give them up: {dismiss}"
 
 
 def _forget(progress: Progress) -> str:
@@ -55,7 +63,9 @@ def _forget(progress: Progress) -> str:
     return f"Start a consumer of this topic. If the group has left it: {command}"
 
 
-def _losses(progress: Progress, now_ms: int, *, is_mirrored: bool) -> Iterator[tuple[Severity, str, str, str]]:
+def _losses(
+    progress: Progress, now_ms: int, stored_in: str, *, is_mirrored: bool
+) -> Iterator[tuple[Severity, str, str, str]]:
     group, topic = quote(progress.group), progress.topic
     if (loss := loss_warning(progress)) is not None:
         remedy = (
@@ -72,7 +82,9 @@ def _losses(progress: Progress, now_ms: int, *, is_mirrored: bool) -> Iterator[t
             remedy = f"Start its consumers before then. If nobody needs the group: ottla group rm {group}"
         yield WARNING, "OTTLA-UNREAD-AT-RISK", risk, remedy
     if (dead := dead_warning(progress)) is not None:
-        remedy = retry_remedy(f"ottla queue dead {topic} -g {group}", "DEAD-LETTER-TOPIC")
+        remedy = retry_remedy(
+            f"ottla queue dead {topic} -g {group}", stored_in, queue_retry_group(topic, progress.group)
+        )
         if not progress.dead:
             remedy = f"Read the log of its workers. To keep such jobs: ottla queue set -g {group} --dead-letters TOPIC"
         yield WARNING, "OTTLA-DEAD-LETTERS", dead, remedy

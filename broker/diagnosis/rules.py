@@ -48,6 +48,7 @@ class Observation:
     name: str = ""
     has_quorum: bool = True  # whether the metadata of the observing node follows the quorum's leader
     is_mirrored: Callable[[str], bool] = lambda _: False
+    group_configs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     groups: Sequence[Progress] = ()
     queues: Sequence[QueueGroup] = ()
     connectors: Sequence[FailingConnector] = ()
@@ -96,8 +97,8 @@ def _of_programs(seen: Observation) -> Iterator[Finding]:
     for transactions in seen.transactions:
         yield from transaction_problems(transactions)
     yield from connector_problems(seen.connectors)
-    yield from application_problems(seen.applications)
-    yield from reader_problems(seen.groups, seen.now_ms, seen.is_mirrored)
+    yield from application_problems(seen.applications, seen.now_ms)
+    yield from reader_problems(seen.groups, seen.now_ms, seen.is_mirrored, seen.group_configs)
     yield from dead_letter_problems(seen.dead_letters)
     yield from queue_problems(seen.queues)
     yield from history_problems(seen.histories)

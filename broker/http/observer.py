@@ -136,6 +136,7 @@ class Observer:
             image.name,
             self._has_quorum(),
             self._programs.is_mirrored,
+            image.group_configs,
             mirrors=dict(states.pop("mirrors", ())),
             unexamined={name: part.failure for name, part in parts.items() if part.failure}
             if parts

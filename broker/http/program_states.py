@@ -25,6 +25,7 @@ from ..diagnosis.programs import UNLIMITED, DeadLetters, FailedApplication, Fail
 from ..diagnosis.queues import QueueGroup
 from ..diagnosis.security import Access
 from ..diagnosis.transactions import Transactions
+from ..history.connector_events import NO_WORKER
 from .connector_problems import ConnectorProblems
 
 QUEUE_GROUPS_MAX = 100
@@ -81,12 +82,12 @@ class ProgramStates:
             if not self.is_mirrored(f"{workers}-status"):
                 for name, cause in (await self._connectors.causes(workers)).items():
                     if cause:
-                        yield FailingConnector(workers, name, cause)
+                        yield FailingConnector(workers, name, cause, has_worker=cause is not NO_WORKER)
 
     async def applications(self, is_thorough: bool) -> AsyncIterator[FailedApplication]:
         names = [name for name in applications(self._image().topics) if not self.is_mirrored(f"{name}-roster")]
         for each in await self._applications.read(self._client, names):
-            yield FailedApplication(each.application, each.error)
+            yield FailedApplication(each.application, each.error, each.time_ms)
 
     async def dead_letters(self, is_thorough: bool) -> AsyncIterator[DeadLetters]:
         for topic in [name for name in self._image().topics if name.startswith((_OF_CONNECTORS, _OF_APPLICATIONS))]:

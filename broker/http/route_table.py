@@ -185,7 +185,7 @@ OF_CLIENTS = (
     # the REST API, for people and the console
     Route("GET", "/openapi.json", Rest(lambda to: to.document), AS_CALLER, READ),
     Route("GET", "/v1/cluster", Rest(lambda to: to.cluster.show_cluster), DESCRIBE, READ),
-    Route("GET", "/v1/problems", Rest(lambda to: to.cluster.list_problems), DESCRIBE, READ),
+    Route("GET", "/v1/problems", Rest(lambda to: to.cluster.list_problems), AS_CALLER, READ),
     Route("GET", "/v1/history/series", Rest(lambda to: to.history.show_series), AS_CALLER, READ),
     Route("GET", "/v1/history/events", Rest(lambda to: to.history.list_events), AS_CALLER, READ),
     Route("POST", "/v1/nodes/{node}/drain", Rest(lambda to: to.cluster.drain), AS_CALLER, BY_REQUESTS),

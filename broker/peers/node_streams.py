@@ -179,7 +179,9 @@ class Dialer:
                     pong_wait_s=ping_s,
                 )
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            raise LinkLost(f"{host}:{port}: {str(error) or type(error).__name__}") from error
+            # aiohttp's own message has the address again, and the repr of the TLS context.
+            cause = error.__cause__ or error if isinstance(error, aiohttp.ClientConnectorError) else error
+            raise LinkLost(f"{host}:{port}: {str(cause) or type(cause).__name__}") from error
         try:
             await introduce(
                 stream,

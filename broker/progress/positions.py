@@ -98,10 +98,11 @@ def reader_of(
         yield None
     crashing_ms = _before_first_commit(loop, committed)
     numbers_of = _by_topic((*crashing_ms, *inputs), (*committed, *owners))
-    positions = []
+    kind, positions = _kind(table, group_id, numbers_of), []
+    is_whole = subscribes or kind == "retries"  # dead letters wait also where none was retried yet
     for topic in sorted(numbers_of):
         topic_id, count = table.find_topic(topic) or (TopicId(""), 0)
-        for number in range(count) if subscribes else sorted(n for n in numbers_of[topic] if 0 <= n < count):
+        for number in range(count) if is_whole else sorted(n for n in numbers_of[topic] if 0 <= n < count):
             found = committed.get((topic, number))
             offset, time_ms = (None, None) if found is None else (found.offset, found.timestamp_ms)
             positions.append(Position(topic, number, topic_id, offset, time_ms, owners.get((topic, number))))
@@ -111,7 +112,7 @@ def reader_of(
         now = table.offsets.stored(group_id, (position.topic, position.partition))
         return now is not None and now.offset > (position.offset or 0)
 
-    reader = Reader(group_id, _kind(table, group_id, numbers_of), members, subscribes, positions, has_moved=has_moved)
+    reader = Reader(group_id, kind, members, subscribes, positions, has_moved=has_moved)
     reader = reader._replace(crashing_ms=crashing_ms)
     yield _with_subscription(table, reader, numbers_of.keys()) if members else _with_expiry(table, reader, committed)
 

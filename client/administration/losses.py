@@ -178,6 +178,10 @@ async def _readers(cluster: Cluster, ranges: Mapping[TopicPartitionKey, range]) 
     lines = [f"Not yet read by: {some_of(readers, READERS_SHOWN)}."] if readers else []
     if not is_complete:
         lines.append(f"Who {'else ' * bool(readers)}has not read them is unknown, since some groups do not respond.")
+    if dead := [topic for topic in by_topic if topic.startswith("dlq.")]:
+        lines.append(
+            f"Warning: no queue or program that has dead letters in {some_of(dead)} can retry them afterwards."
+        )
     return lines or ["No group or queue that you may see has them left to read."]
 
 

@@ -1,5 +1,8 @@
 """A node writes a dead letter only where the users of its job could expect it."""
 
+import json
+from urllib.request import Request, urlopen
+
 import pytest
 
 from ottla.broker.kafka.versions import ApiKey
@@ -107,3 +110,15 @@ def test_the_default_name_cannot_take_effect_without_that_permission(shared: Sha
         assert alter("a.unused", {PER_TOPIC_CONFIG: "true"}) == alter("a.unused", {TOPIC_CONFIG: None}) == 0
     with shared.connect("a") as client:  # deleting a name that is not set changes nothing
         assert {each.name: each.value for each in client.admin.group_config("a.unused")}[PER_TOPIC_CONFIG] == "true"
+
+
+def test_a_team_sees_only_its_own_problems(shared: Shared) -> None:
+    def groups(team: str) -> set[str]:
+        request = Request(f"http://{shared.running.servers[0]}/v1/problems")
+        request.add_header("Authorization", f"Bearer {shared.tokens[team]}")
+        with urlopen(request, timeout=60) as response:
+            return {each["facts"].get("group") for each in json.load(response)["problems"]}
+
+    reject_one_of_each(shared, "a.seen", ["a.watched"])
+    wait_until(lambda: "a.seen" in groups("a"))
+    assert groups("b") == set()

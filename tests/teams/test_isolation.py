@@ -282,7 +282,7 @@ GET / | GET /console/v/x | GET /health/live | GET /health/ready | GET /health/se
 GET /v1/stream | GET /openapi.json | GET /v1/session | POST /v1/session | POST /v1/worker-certificates {}
 GET /v1/trash | GET /v1/trash?match=b. | POST /v1/trash/b.gone/undelete {}
 GET /v1/topics | GET /v1/groups | GET /v1/group-lags | GET /v1/transactions | POST /v1/transactions/b.txn/abort
-GET /v1/hanging-transactions | POST /v1/hanging-transactions/b.orders/0/1/abort | GET /v1/cluster
+GET /v1/hanging-transactions | POST /v1/hanging-transactions/b.orders/0/1/abort | GET /v1/cluster | GET /v1/problems
 GET /v1/history/series | GET /v1/history/series?node=1 | GET /v1/nodes/1/traffic | GET /v1/history/events?limit=500
 GET /v1/history/events?resource=topic:b.orders | GET /v1/history/events?match=b.
 POST /v1/nodes/1/drain | POST /v1/nodes/1/undrain | GET /v1/mirrors | GET /v1/mirrors/main/topics | GET /v1/clients

@@ -17,6 +17,7 @@ export function Groups({ query, setQuery }) {
   const match = query.match || '';
   const measured = new Map((lags.current?.groups ?? []).map((each, rank) => [each.group, { ...each, rank }]));
   const rank = (each) => measured.get(each.group)?.rank ?? measured.size;
+  const noOffsets = useRefusal('describe', 'topic:*') ? 'no offsets in topics that you may see' : 'no offsets yet';
   const hasAll = lags.current?.has_all_groups;
   return html`<h1>Groups</h1>
     <div class="tools">
@@ -34,7 +35,7 @@ export function Groups({ query, setQuery }) {
               ${
                 progress
                   ? html`<${State} of=${progress} />`
-                  : html`<span class="soft">${hasAll ? 'no offsets yet' : 'unknown'}</span>`
+                  : html`<span class="soft">${hasAll ? noOffsets : 'unknown'}</span>`
               }
             </td>
             <td class="soft small">${each.type}</td>

@@ -203,8 +203,11 @@ export function Produce({ topic, partitions, formats, from, close, done }) {
     return exactOffsets((await request(`${path}?create=false`, { method: 'POST', body })).body);
   };
   const isPlain = value.choice === PLAIN;
+  // The command takes only text for the key and the headers.
+  const isBinary = key.isReadOnly || headers.some((row) => row.isReadOnly || row.stored?.value === null);
   const options = [
     target !== '' && `-p ${target}`,
+    key.text && `--key ${shell(key.text)}`,
     ...headers.filter((row) => row.name).map((row) => `-H ${shell(`${row.name}=${row.text}`)}`),
     value.hasChoice && (isPlain ? '--raw' : '--schema'),
   ];
@@ -217,7 +220,7 @@ export function Produce({ topic, partitions, formats, from, close, done }) {
     close=${close}
     done=${done}
     run=${run}
-    command=${["echo '...' | ottla produce", topic, ...options.filter(Boolean)].join(' ')}
+    command=${!isBinary && ["echo '...' | ottla produce", topic, ...options.filter(Boolean)].join(' ')}
     result=${([sent]) => html`<p class="good">Sent: partition ${sent.partition}, offset ${sent.offset}</p>`}
   >
     <${Problem} error=${original.error} />

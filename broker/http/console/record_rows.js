@@ -111,7 +111,8 @@ export function RecordRows({ records, selected, open, columns, toggleColumn }) {
         ${columns.map(
           (path) =>
             html`<th key=${path} class="field">
-              ${path} <button aria-label=${`Remove the column ${path}`} onClick=${() => toggleColumn(path)}>×</button>
+              ${path.replaceAll(/%2[ce5]/g, decodeURIComponent)}
+              <button aria-label=${`Remove the column ${path}`} onClick=${() => toggleColumn(path)}>×</button>
             </th>`,
         )}
         <th>Value</th>

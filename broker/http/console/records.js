@@ -28,7 +28,8 @@ function positionOf(typed) {
   const text = typed.trim();
   if (/^-\d+[a-z]/.test(text)) return `@${text}`;
   const [, day, time = '00:00'] = /^(\d{4}-\d\d-\d\d)(?:[ T](.+))?$/.exec(text) ?? [];
-  const utc = day && new Date(`${day}T${time}`).toJSON();
+  // Date turns 30 February into 2 March.
+  const utc = day && new Date(day).toJSON()?.startsWith(day) && new Date(`${day}T${time}`).toJSON();
   return utc ? `@${utc}` : text;
 }
 

@@ -1,5 +1,6 @@
 """Serves the REST API's routes. The annotations of their handlers drive input validation and the OpenAPI document."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
 from types import SimpleNamespace
@@ -135,6 +136,8 @@ def document() -> dict[str, Any]:
 # Validates the input of a request by the table, calls its handler, and encodes the response.
 
 BODY_BYTES_MAX = 1 << 20
+WITHOUT_QUORUM_S = 8.0
+"""A read may wait for a coordinator for ever. It ends before the console takes this node for hung."""
 PLAIN_BYTES_MAX = 500
 COMPRESSED_AT_ONCE = 64 << 10
 """Longer responses are compressed in an executor."""
@@ -153,7 +156,14 @@ async def handle(context: RestContext, request: web.Request) -> web.Response:
             if (request.content_length or 0) > BODY_BYTES_MAX:
                 return problem(413, "OTTLA-INVALID-REQUEST", f"the body has more than {BODY_BYTES_MAX} bytes")
             given.append(msgspec.json.decode(await read_body(request), type=route.body))
-        found = await route.handler(context, *given, **request.match_info)
+        is_hopeless = request.method == "GET" and not context.around.has_quorum()
+        async with asyncio.timeout(WITHOUT_QUORUM_S if is_hopeless else None) as limit:
+            found = await route.handler(context, *given, **request.match_info)
+    except TimeoutError:
+        if not limit.expired():
+            raise
+        detail = "this needs the metadata quorum, and this node knows no leader of it"
+        return problem(503, "OTTLA-NO-QUORUM", detail, hint="See the overview, or run: ottla doctor", retriable=True)
     except (ValueError, msgspec.MsgspecError) as error:
         return invalid_request(str(error), hint="See docs/reference/http.md, or GET /openapi.json.")
     return _json(request, msgspec.json.encode(found))

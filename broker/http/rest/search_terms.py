@@ -22,6 +22,7 @@ _TERM = re.compile(
     re.VERBOSE,
 )
 _NUMBER = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][-+]?[0-9]{1,9})?")
+_INDEX = re.compile(r"\[([0-9]+)\]")
 _ORDERS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _PLAIN_TEXT = re.compile(r"[\w .,:@-]*", re.ASCII)
 """The characters that JSON encoders do not escape."""
@@ -90,7 +91,7 @@ class Terms:
         elif name.startswith("header:"):
             self._tests.append(partial(_has_header, name.removeprefix("header:"), holds))
         else:
-            self._tests.append(partial(_has_field, name[1:].split("."), holds))
+            self._tests.append(partial(_has_field, _INDEX.sub(r".\1", name).lstrip(".").split("."), holds))
             self.reads_values = True
 
     def _key_test(self, sign: str, wanted: str, holds: Callable[[object], bool]) -> RecordPredicate:
@@ -119,6 +120,10 @@ def read_terms(find: str, *, may_be_empty: bool = False) -> Terms:
         if term["member"] is not None:
             terms.add_member(_unquoted(term["member"]), _unquoted(term["pasted"]))
         elif term["name"] is not None:
+            if term["wanted"][0] in "<>" and term["operator"] == "=":
+                raise ValueError(
+                    f'{term[0].strip()[:30]} has no operator of find: use <= or >=, or "..." around a text'
+                )
             terms.add_comparison(term["name"], term["operator"], _unquoted(term["wanted"]))
         else:
             terms.add_text(_unquoted(term["wanted"]))
@@ -185,14 +190,19 @@ def _document(value: bytes | None, name: str) -> Any:
 
 
 def _has_field(path: list[str], holds: Callable[[object], bool], record: ConsumerRecord) -> bool:
-    found = _document(record.value, path[0])
-    for name in path:
+    found, at = _document(record.value, path[0]), 0
+    while at < len(path):
+        name, at = path[at], at + 1
         if isinstance(found, list) and name.isdecimal() and int(name) < len(found):
             found = found[int(name)]
-        elif isinstance(found, dict) and name in found:
-            found = found[name]
-        else:
+            continue
+        if not isinstance(found, dict):
             return False
+        while name not in found and at < len(path):  # a name may have dots, as http.status has in telemetry
+            name, at = f"{name}.{path[at]}", at + 1
+        if name not in found:
+            return False
+        found = found[name]
     return holds(found)
 
 

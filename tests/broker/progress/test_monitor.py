@@ -107,12 +107,13 @@ SCRAPED = """
 import sys, urllib.request
 from ottla.client.testing import cluster
 with cluster() as servers:
-    urllib.request.urlopen(f"http://{servers.servers[0]}/metrics").read()
+    urllib.request.urlopen(f"http://{servers.servers[0]}/metrics/kafka").read()
     print(*sys.modules)
 """
 
 
 def test_a_scrape_of_a_node_without_groups_does_not_load_the_sdk() -> None:
+    """On the quorum's leader, /metrics does load it, since that page has the diagnosis."""
     done = subprocess.run([sys.executable, "-c", SCRAPED], capture_output=True, text=True, check=True)
     assert not {"ottla.client.client", "ottla.broker.http.records"} & {*done.stdout.split()}
 

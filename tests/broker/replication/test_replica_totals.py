@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 
+from ottla.broker.metrics.kafka_names import RARE_SUMS
 from ottla.broker.replication.replica_totals import ReplicaTotals
 from ottla.client import sync
 from tests.broker.http.record_requests import ask
@@ -48,6 +49,8 @@ def renewed(totals):
         totals.renew().send(None)  # few replicas need only one turn
     families = {}
     list(totals.by_topic.copy_to(families, {}))
+    for family in RARE_SUMS:  # they need reads of the logs, and test_record_counts.py compares them
+        families.pop(family, None)
     lines = {(family, labels): value for family, some in families.items() for labels, value in some.items() if value}
     return totals.log_bytes, totals.led, totals.under_replicated, totals.unstable_records_max, lines
 

@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from http.client import IncompleteRead
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import ANY
 
 import pytest
 
@@ -76,7 +77,7 @@ def test_entries_for_roles_count_at_each_port(company: Company, roles: tuple[str
     status, body = company.get("/v1/session?operation=read&resource=topic:orders", token)
     assert (status, json.loads(body)) == (
         200,
-        {"user": "bob", "roles": sorted(roles), "mode": "on", "tls_required": True, "allowed": may},
+        {"user": "bob", "roles": sorted(roles), "mode": "on", "cluster": ANY, "tls_required": True, "allowed": may},
     )
     assert company.get("/v1/topics/orders/records", token)[0] == (200 if may else 403)
     with sync.connect(company.servers, token=token) as client:

@@ -60,7 +60,7 @@ def test_a_lag_of_a_minute_is_tolerated() -> None:
 def test_no_remedy_sets_a_config_that_the_mirror_would_set_back() -> None:
     (finding,) = examine(three(), (topic((1, 2, 3), min_insync_replicas="1", mirror_writer="main"),))
     progress = Progress("workers", "jobs", None, "queue", "behind", 1, lag=5, risk="time", expires_ms=HOUR_MS)
-    (risk,) = reader_problems([progress], 0, lambda _: True)
+    (risk,) = reader_problems([progress], 0, lambda _: True, {})
     assert all("in the source" in each and "topic set" not in each for each in (finding.remedy, risk.remedy))
 
 

@@ -10,6 +10,7 @@ from ottla.cli.main import run
 from ottla.client import connect
 from ottla.client.admin import Admin
 from ottla.client.administration.queues import QueueDescription, QueuePartition
+from tests.helpers.polling import until
 
 pytestmark = pytest.mark.slow
 
@@ -67,3 +68,23 @@ async def test_the_advice_for_an_abandoned_queue_leaves_the_other_queues_of_its_
         assert await asyncio.to_thread(run, command) == 0
         waiting = [(await client.admin.describe_queue(topic, "both")).waiting for topic in ("kept", "abandoned")]
         assert waiting == [0, 0]
+
+
+async def test_the_remedy_for_dead_letters_leaves_those_of_other_groups(ottla_cluster):
+    async def remedies():
+        found = await doctor.examine(client)
+        return {each.facts["group"]: each.remedy for each in found if each.code == "OTTLA-DEAD-LETTERS"}
+
+    async def waiting_in(*groups):
+        return (await remedies()).keys() == {*groups}
+
+    async with connect(ottla_cluster) as client:
+        async with client.producer() as producer:
+            await producer.send("jobs", b"job")
+        for group in ("mail", "bill"):
+            async with client.queue("jobs", group=group) as queue:
+                await (await queue.take()).reject("wrong")
+        await until(lambda: waiting_in("mail", "bill"))
+        command = [*(await remedies())["mail"].rpartition(": ottla ")[2].split(), "-y", "--servers", *ottla_cluster]
+        assert await asyncio.to_thread(run, command) == 0
+        await until(lambda: waiting_in("bill"))

@@ -25,7 +25,7 @@ RECORD = ConsumerRecord(
     7,
     0,
     b"1042",
-    b'{"id": 9007199254740993, "to": {"name": "Ada L."}, "tags": ["x", 1.10]}',
+    b'{"id": 9007199254740993, "to": {"name": "Ada L."}, "tags": ["x", 1.10], "http.status": 500}',
     (("h", b"v"),),
 )
 
@@ -44,6 +44,9 @@ RECORD = ConsumerRecord(
         (".tags.1=1.10", True),
         (".tags.1=1.1", False),
         (".to=1", False),
+        (".tags[0]=x", True),
+        (".http.status>=500", True),
+        (".http=500", False),
         ("header:h=v", True),
         ("header:h=w", False),
         ("header:h!=w", True),
@@ -208,3 +211,9 @@ def test_a_search_reads_no_record_twice_in_small_windows(
     numbers, response = found(servers, "number", "&limit=500&partition=1")
     assert len(numbers) == len(set(numbers)) == response["searched"]
     assert max(numbers) == 2_998
+
+
+@pytest.mark.parametrize("find", [".id=>5", ".id=<5"])
+def test_a_mistyped_operator_is_refused(find: str) -> None:
+    with pytest.raises(ValueError, match="no operator"):
+        read_terms(find)
