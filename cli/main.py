@@ -11,10 +11,8 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from itertools import pairwise, takewhile
 from typing import Any
 
-from ottla.common.errors import OttlaError, error_document
 from ottla.common.messages import eprint
 
 from .signals import end_early_on_ctrl_c
@@ -62,12 +60,14 @@ def _spare_collections() -> None:
 
 def run(arguments: Sequence[str]) -> int:
     """Run the command line and return its exit code."""
+    from ottla.client.errors import OttlaError
+
     from .problems import EXIT_INTERRUPTED, exit_code_for, show_problem
 
     try:
         return _run_command(arguments)
     except OttlaError as error:
-        return _fail(show_problem(error), exit_code_for(error), error if _wants_json(arguments) else None)
+        return _fail(show_problem(error), exit_code_for(error))
     except BrokenPipeError:
         return _after_broken_pipe(arguments)
     except OSError as error:
@@ -96,6 +96,8 @@ def _after_broken_pipe(arguments: Sequence[str]) -> int:
 
 
 def _after_failed_write(error: OSError) -> int:
+    from ottla.client.errors import OttlaError
+
     from .problems import EXIT_FAILED, show_problem
 
     reason = "it is not open for writing" if error.errno == errno.EBADF else error.strerror
@@ -150,21 +152,8 @@ def _explained(message: str, context: Any) -> tuple[str, str]:
     return message, f"Try: {context.command_path} {ours or '--help'}"
 
 
-def _wants_json(arguments: Sequence[str]) -> bool:
-    own = list(takewhile("--".__ne__, arguments))
-    return (
-        not {("-o", "json"), ("--output", "json")}.isdisjoint(pairwise(own))
-        or "--output=json" in own
-        or "-ojson" in own
-    )
-
-
-def _fail(line: str, code: int, as_json: OttlaError | None = None) -> int:
+def _fail(line: str, code: int) -> int:
     eprint(line)
-    if as_json is not None:
-        import json
-
-        eprint(json.dumps(error_document(as_json)))
     return code
 
 

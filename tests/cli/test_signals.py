@@ -114,7 +114,7 @@ async def work():
     try:
         await asyncio.Event().wait()
     finally:
-        logging.getLogger("ottla.client").warning("The client keeps trying.")
+        logging.getLogger("ottla.client").warning("The client keeps trying.", extra={"keeps_trying": True})
         logging.getLogger("ottla.client").warning("Not committed.")
         while True:
             try:
