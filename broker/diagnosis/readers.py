@@ -92,7 +92,8 @@ def _losses(
 
 def _stall(progress: Progress, now_ms: int) -> Iterator[tuple[Severity, str, str, str]]:
     group, status, is_old = quote(progress.group), progress.status, (progress.behind_s or 0) > IDLE_S
-    duration = "" if progress.since_ms is None else f" for {show_duration(max(0, now_ms - progress.since_ms) / 1000)}"
+    waited_s = (progress.behind_s or 0) if progress.since_ms is None else max(0, now_ms - progress.since_ms) / 1000
+    duration = "" if progress.since_ms is None else f" for {show_duration(waited_s)}"
     text, show = f"{summary(progress)}{duration}.", f"ottla group show {group}"
     if status == "stuck":
         where = "" if progress.host is None else f" {progress.client or ''} on {progress.host}"
@@ -104,7 +105,7 @@ def _stall(progress: Progress, now_ms: int) -> Iterator[tuple[Severity, str, str
         yield WARNING, "OTTLA-GROUP-STUCK", text, remedy
     elif status == "unsubscribed":
         yield ADVICE, "OTTLA-GROUP-IDLE", text, _forget(progress)
-    elif status == "stopped" and progress.kind == "streams" and (progress.behind_s or 0) > RESTART_S:
+    elif status == "stopped" and progress.kind == "streams" and waited_s > RESTART_S:
         # A worker that is killed, or runs out of memory, records no failure.
         remedy = f"Start a worker of this Streams application. If nobody needs it any more: ottla group rm {group}"
         yield WARNING, APPLICATION_STOPPED, text, remedy

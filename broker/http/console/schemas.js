@@ -6,7 +6,7 @@ import { Choice, Form, linesOf, shell } from './form.js';
 import { Filter, Paged } from './lists.js';
 import { Action, Stat } from './parts.js';
 import { html, useRef, useState } from './preact.js';
-import { Loaded, SLOW_POLL_MS, useRead, useRefusal, withStatus } from './reads.js';
+import { Loaded, Nothing, SLOW_POLL_MS, useRead, useRefusal, withStatus } from './reads.js';
 import { pretty } from './record_text.js';
 import { whole } from './text.js';
 
@@ -53,9 +53,9 @@ export function Subjects({ query, setQuery }) {
     <${Loaded} of=${poll}>
       ${(subjects) => {
         if (subjects.length === 0)
-          return html`<p class="empty">
-            No schemas yet. Register one: <code>ottla schema add orders-value order.avsc</code>
-          </p>`;
+          return html`<${Nothing} noun="schemas"
+            ><p class="empty">No schemas yet. Register one: <code>ottla schema add orders-value order.avsc</code></p><//
+          >`;
         const found = subjects.filter((subject) => subject.toLowerCase().includes(match.toLowerCase()));
         return html`<div class="tools">
             <${Filter} query=${query} setQuery=${setQuery} />

@@ -3,19 +3,18 @@ import { link } from './address.js';
 import { html } from './preact.js';
 import { Finding } from './problems.js';
 import { UrgentGroups } from './readers.js';
-import { Loaded, useRead } from './reads.js';
+import { Loaded, useRead, useRefusal } from './reads.js';
 import { bytes, counted, figure, rate } from './text.js';
 
 const TOPICS_SHOWN = 10;
 
 export function TeamOverview() {
   const poll = useRead(`v1/topics?sort=-records_per_s&limit=${TOPICS_SHOWN}`);
-  // A user who may see nothing is refused, and has no problems to show.
-  const read = useRead('v1/problems');
-  const found = read.error?.isRefusal ? { ...read, status: 'current' } : read;
+  // A user who may see nothing would be refused.
+  const found = useRead(useRefusal('describe', 'topic') === '' ? 'v1/problems' : null);
   return html`<h1>Overview</h1>
     <p class="soft">These are the topics and groups that you may see.</p>
-    <${Loaded} of=${found}>${({ problems }) => problems.map((each) => html`<${Finding} of=${each} />`)}<//>
+    ${found.status !== 'loading' && html`<${Loaded} of=${found}>${({ problems }) => problems.map((each) => html`<${Finding} of=${each} />`)}<//>`}
     <h2>Your groups</h2>
     <${UrgentGroups} all />
     <h2>Your topics</h2>

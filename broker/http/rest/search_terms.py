@@ -91,7 +91,9 @@ class Terms:
         elif name.startswith("header:"):
             self._tests.append(partial(_has_header, name.removeprefix("header:"), holds))
         else:
-            self._tests.append(partial(_has_field, _INDEX.sub(r".\1", name).lstrip(".").split("."), holds))
+            if "[" in (path := _INDEX.sub(r".\1", name)):
+                raise ValueError(f"{name[:30]} is no field: an element of an array is named by its number, as in [0]")
+            self._tests.append(partial(_has_field, path.lstrip(".").split("."), holds))
             self.reads_values = True
 
     def _key_test(self, sign: str, wanted: str, holds: Callable[[object], bool]) -> RecordPredicate:
@@ -120,10 +122,8 @@ def read_terms(find: str, *, may_be_empty: bool = False) -> Terms:
         if term["member"] is not None:
             terms.add_member(_unquoted(term["member"]), _unquoted(term["pasted"]))
         elif term["name"] is not None:
-            if term["wanted"][0] in "<>" and term["operator"] == "=":
-                raise ValueError(
-                    f'{term[0].strip()[:30]} has no operator of find: use <= or >=, or "..." around a text'
-                )
+            if term["wanted"][0] in "<>":
+                raise ValueError(f"{term[0].strip()[:30]} has no operator of find: use <=, >= or !=, or quote the text")
             terms.add_comparison(term["name"], term["operator"], _unquoted(term["wanted"]))
         else:
             terms.add_text(_unquoted(term["wanted"]))
@@ -190,20 +190,20 @@ def _document(value: bytes | None, name: str) -> Any:
 
 
 def _has_field(path: list[str], holds: Callable[[object], bool], record: ConsumerRecord) -> bool:
-    found, at = _document(record.value, path[0]), 0
-    while at < len(path):
-        name, at = path[at], at + 1
-        if isinstance(found, list) and name.isdecimal() and int(name) < len(found):
-            found = found[int(name)]
-            continue
-        if not isinstance(found, dict):
-            return False
-        while name not in found and at < len(path):  # a name may have dots, as http.status has in telemetry
-            name, at = f"{name}.{path[at]}", at + 1
-        if name not in found:
-            return False
-        found = found[name]
-    return holds(found)
+    return _holds_at(_document(record.value, path[0]), path, holds)
+
+
+def _holds_at(found: object, path: list[str], holds: Callable[[object], bool]) -> bool:
+    """Follow a path. A member's name may have dots, as http.status has in telemetry, so each length is tried."""
+    if not path:
+        return holds(found)
+    if isinstance(found, list):
+        return path[0].isdecimal() and int(path[0]) < len(found) and _holds_at(found[int(path[0])], path[1:], holds)
+    if isinstance(found, dict):
+        for length in range(1, len(path) + 1):
+            if (name := ".".join(path[:length])) in found and _holds_at(found[name], path[length:], holds):
+                return True
+    return False
 
 
 def _has_member(name: str, wanted: str, record: ConsumerRecord) -> bool:

@@ -273,6 +273,8 @@ def test_an_application_whose_workers_were_killed_is_one_problem() -> None:
         return [Progress("shop", name, None, "streams", "stopped", lag=5, behind_s=behind_s) for name in "ab"]
 
     assert examine(three(), groups=stopped(10)) == [], "it may be restarting"
+    lately = [msgspec.structs.replace(each, since_ms=0) for each in stopped(120)]
+    assert examine(three(), groups=lately, now_ms=10_000) == [], "it had a backlog when it was stopped"
     (found,) = examine(three(), groups=stopped(120))
     assert (found.severity, found.code, found.subject) == (WARNING, "OTTLA-APPLICATION-STOPPED", "streams:shop")
     (found,) = examine(three(), groups=stopped(120), applications=[FailedApplication("shop", "KeyError")])

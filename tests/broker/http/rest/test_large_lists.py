@@ -51,6 +51,7 @@ def context_with(sample: ClusterSample) -> Any:
         return SamplePair(None, sample)
 
     around = SimpleNamespace(try_catch_up=nothing, image=lambda: IMAGE, metrics=SimpleNamespace(last_two=last_two))
+    around.has_quorum = lambda: True
     return SimpleNamespace(around=around, may_see=lambda *_: True)
 
 

@@ -25,7 +25,7 @@ RECORD = ConsumerRecord(
     7,
     0,
     b"1042",
-    b'{"id": 9007199254740993, "to": {"name": "Ada L."}, "tags": ["x", 1.10], "http.status": 500}',
+    b'{"id": 9007199254740993, "to": {"name": "Ada L."}, "tags": ["x", 1.10], "http.status": 500, "http": 1}',
     (("h", b"v"),),
 )
 
@@ -213,7 +213,7 @@ def test_a_search_reads_no_record_twice_in_small_windows(
     assert max(numbers) == 2_998
 
 
-@pytest.mark.parametrize("find", [".id=>5", ".id=<5"])
-def test_a_mistyped_operator_is_refused(find: str) -> None:
-    with pytest.raises(ValueError, match="no operator"):
+@pytest.mark.parametrize("find", [".id=>5", ".id=<5", ".id<>5", ".tags[*]=x"])
+def test_a_mistyped_term_is_refused(find: str) -> None:
+    with pytest.raises(ValueError, match=r"no (operator|field)"):
         read_terms(find)
