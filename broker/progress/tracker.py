@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ottla.common.dead_letters import application_topic, connector_topic
 from ottla.common.figures import at_most, exact
 from ottla.log.model import Offset, TopicId
 from ottla.protocol.progress import STALLED, Progress, Risk, Status
@@ -146,9 +147,12 @@ class GroupTracker:
 
 def without_markers(progress: Progress, skipped: int | None) -> Progress:
     """Turn a lag in offsets into one in records. ``skipped`` offsets of the backlog are no records; None is unknown."""
+    if progress.kind == "retries" and not progress.topic.startswith((connector_topic(""), application_topic(""))):
+        # Queues share their dead-letter topic, so this lag would count those of others. The queue has the right number.
+        return replace(progress, lag=0, status="caught-up", behind_s=0.0)
     if not progress.lag or (skipped == 0 and progress.kind != "retries"):
         return progress
-    if progress.kind == "retries" or skipped is None:  # queues may share the dead letters, or have retried single keys
+    if progress.kind == "retries" or skipped is None:  # single dead letters may have been retried
         lag = at_most(max(0, progress.lag - (skipped or 0)))
     elif progress.kind == "queue":
         # A queue finishes its offsets in any order, so it is unknown how many of the skipped ones it has passed.

@@ -14,7 +14,14 @@ export function TeamOverview() {
   const found = useRead(useRefusal('describe', 'topic') === '' ? 'v1/problems' : null);
   return html`<h1>Overview</h1>
     <p class="soft">These are the topics and groups that you may see.</p>
-    ${found.status !== 'loading' && html`<${Loaded} of=${found}>${({ problems }) => problems.map((each) => html`<${Finding} of=${each} />`)}<//>`}
+    ${
+      found.status !== 'loading' &&
+      html`<${Loaded} of=${found}
+        >${({ problems, unexamined }) =>
+          html`${problems.map((each) => html`<${Finding} of=${each} />`)}
+          ${unexamined.length > 0 && html`<p class="soft">Not examined for problems: ${unexamined.join(', ')}.</p>`}`}<//
+      >`
+    }
     <h2>Your groups</h2>
     <${UrgentGroups} all />
     <h2>Your topics</h2>

@@ -88,3 +88,7 @@ async def test_the_remedy_for_dead_letters_leaves_those_of_other_groups(ottla_cl
         command = [*(await remedies())["mail"].rpartition(": ottla ")[2].split(), "-y", "--servers", *ottla_cluster]
         assert await asyncio.to_thread(run, command) == 0
         await until(lambda: waiting_in("bill"))
+        await client.admin.set_offsets("bill:jobs-retried", "earliest", topics="dlq.jobs")
+        assert (await client.admin.describe_group("bill:jobs-retried")).progress.lag == 0, (
+            "it would count those of mail"
+        )
