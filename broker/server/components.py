@@ -58,7 +58,7 @@ from ..replication.damaged_replicas import log_ends
 from ..replication.mirror_lag import MirrorLag
 from ..replication.replica_manager import ReplicaManager
 from ..resources.environment import Environment
-from ..security.audit import SecurityLog
+from ..security.audit import SecurityLog, acting
 from ..settings import Settings
 from .apis import ApiComponents
 from .coordinators import SchemaComponents
@@ -401,7 +401,7 @@ class Components(QuorumComponents):
 
     def _log_balanced(self, change: AutomaticMove | RetireNode) -> None:
         super()._log_balanced(change)
-        self._security_log.audit.changed(*automatic_change(change, self.machine.image))
+        self._security_log.audit.add(acting.get(), "done", automatic_change(change, self.machine.image))
 
     def _client_dialer(self, who: Principal) -> Dial:
         """Return the function with which this node's SDK client connects to nodes on behalf of the user ``who``."""
