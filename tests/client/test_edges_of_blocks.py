@@ -198,7 +198,7 @@ async def test_a_client_reads_its_commit_even_behind_an_older_transaction(server
             return [record.value async for record in consumer.read_to_end()][-1]
 
     lookups, look_up = [], offsets._list_offsets
-    monkeypatch.setattr(offsets, "_list_offsets", lambda *given: lookups.append(1) or look_up(*given))
+    monkeypatch.setattr(offsets, "_list_offsets", lambda *given, **more: lookups.append(1) or look_up(*given, **more))
     async with ottla.connect(servers) as other, other.transaction(f"{topic}-older") as older:
         await older.send(topic, b"older", partition=0)
         async with client.transaction(topic) as own:
