@@ -408,7 +408,7 @@ async def test_connectors(log: Log, monkeypatch: pytest.MonkeyPatch, caplog: pyt
 def test_changes_that_need_several_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     lines = []
     monkeypatch.setattr(
-        Audit, "add", lambda _, sender, outcome, it: lines.append((sender and sender.host, *it[:2], *it[3:]))
+        Audit, "add", lambda _, sender, outcome, it: lines.append((sender and sender.host, *it[:2], *it[3:5]))
     )
     with cluster(nodes=3, auto_leader_rebalance_enable=False) as running, sync.connect(running) as client:
         for node in range(3):  # two of them forward the request
