@@ -38,6 +38,9 @@ async def test_a_loaded_cluster_changes_its_release_node_by_node(stages: tuple[s
         node.environment = released.environment
     async with cluster:
         gone = await add_an_observer_and_lose_another(cluster, tmp_path)
+        async with connect(cluster.servers) as client:
+            # A busy test machine may starve one node, whose demotion would keep it out of the ISRs for two minutes.
+            await client.admin.alter_broker_config(None, {"auto.demote": "report"})
         for topic in TOPICS:
             await make_topic(cluster.servers, topic, partitions=3)
         async with (
