@@ -8,6 +8,7 @@ from ottla.client.administration.configs import history_loss
 from ottla.common.dead_letters import retry_group
 from ottla.common.figures import Figure
 from ottla.common.messages import show_duration
+from ottla.common.streams_topics import REGISTRY_SUFFIX
 
 from .findings import ADVICE, WARNING, Finding, Need
 from .readers import retry_remedy
@@ -71,10 +72,12 @@ def application_problems(applications: Iterable[FailedApplication], now_ms: int)
     for name, error, time_ms in applications:
         ago = show_duration(max(0, now_ms - time_ms) / 1000)
         text = f"The Streams application {name} failed {ago} ago: {error.rstrip('.')}."
+        registry = name + REGISTRY_SUFFIX
         remedy = (
-            f"Remove the cause, and start its workers again. If it is retired for good: ottla topic rm {name}-roster"
+            "Remove the cause, and start its workers again. If it is retired for good, delete its worker registry, "
+            f"after which its offsets can expire: ottla topic rm {registry}"
         )
-        need: Need = ("read", "topic", f"{name}-roster")  # the error may contain a record's data
+        need: Need = ("read", "topic", registry)  # the error may contain a record's data
         yield Finding(WARNING, "OTTLA-APPLICATION-FAILED", f"streams:{name}", text, remedy, needs=(need,))
 
 

@@ -107,7 +107,10 @@ def _stall(progress: Progress, now_ms: int) -> Iterator[tuple[Severity, str, str
         yield ADVICE, "OTTLA-GROUP-IDLE", text, _forget(progress)
     elif status == "stopped" and progress.kind == "streams" and waited_s > RESTART_S:
         # A worker that is killed, or runs out of memory, records no failure.
-        remedy = f"Start a worker of this Streams application. If nobody needs it any more: ottla group rm {group}"
+        remedy = (
+            "Start a worker of this Streams application. If it is retired for good, delete its offsets, "
+            f"without which it cannot continue where it stopped: ottla group rm {group}"
+        )
         yield WARNING, APPLICATION_STOPPED, text, remedy
     elif status == "stopped" and progress.kind != "queue" and not progress.members and is_old:
         remedy = f"Start its consumers. If nobody needs the group: ottla group rm {group}"

@@ -13,6 +13,7 @@ from ottla.client.reports.mirrors import MirrorReport, describe_mirror
 from ottla.common.dead_letters import application_topic, connector_topic, retry_group
 from ottla.common.errors import OttlaError
 from ottla.common.owners import applications, worker_groups
+from ottla.common.streams_topics import REGISTRY_SUFFIX
 from ottla.connect import management
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import SHARE
@@ -85,7 +86,7 @@ class ProgramStates:
                         yield FailingConnector(workers, name, cause, has_worker=cause is not NO_WORKER)
 
     async def applications(self, is_thorough: bool) -> AsyncIterator[FailedApplication]:
-        names = [name for name in applications(self._image().topics) if not self.is_mirrored(f"{name}-roster")]
+        names = [name for name in applications(self._image().topics) if not self.is_mirrored(name + REGISTRY_SUFFIX)]
         for each in await self._applications.read(self._client, names):
             yield FailedApplication(each.application, each.error, each.time_ms)
 
