@@ -147,7 +147,7 @@ upgrade-tools: | $(BIN)/python
 	git diff --stat tools/constraints.txt
 
 # Installed again whenever a source file is newer than the last installation.
-SOURCES := setup.py setup.cfg pyproject.toml $(shell find common log wire protocol raft broker backup client cli streams connect mirror schemas -name '*.py')
+SOURCES := setup.py setup.cfg pyproject.toml $(shell find common objects log wire protocol raft broker backup client cli streams connect mirror schemas -name '*.py')
 $(VENV)/installed: $(SOURCES) | $(BIN)/uv
 	$(INTERPRETED) $(BIN)/uv pip install --quiet --python $(BIN)/python --reinstall-package ottla .
 	touch $@

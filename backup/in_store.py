@@ -17,9 +17,9 @@ from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint, some_of
 from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import Buffer, SystemStorage
-from ottla.log.remote.access import StoreThreads
 from ottla.log.remote.directory_store import DirectoryStore
-from ottla.log.remote.store import (
+from ottla.objects.access import StoreThreads
+from ottla.objects.store import (
     PAGE,
     STORE_ID,
     ObjectExists,
@@ -29,7 +29,7 @@ from ottla.log.remote.store import (
     StoreError,
     list_all,
 )
-from ottla.log.remote.watchdog import Watchdog
+from ottla.objects.watchdog import Watchdog
 
 from .contents import BackupDamaged
 from .locations import BackupLocation, names_of

@@ -16,13 +16,13 @@ from ottla.client.errors import ConfigError, OttlaError
 from ottla.common.command_errors import UsageProblem
 from ottla.common.extras import install_command
 from ottla.log.environment.storage import Buffer
-from ottla.log.remote.access import BadAccess, StoreThreads, read_keys
-from ottla.log.remote.store import AccessDenied, ObjectMissing, StoreError, list_all
+from ottla.objects.access import BadAccess, StoreThreads, read_keys
+from ottla.objects.store import AccessDenied, ObjectMissing, StoreError, list_all
 
 from .contents import BackupDamaged
 
 if TYPE_CHECKING:
-    from ottla.log.remote.bucket_store import BucketStore
+    from ottla.objects.bucket_store import BucketStore
 
 PART_BYTES = 8 << 20
 """Larger objects are sent in parts of this size."""
@@ -50,7 +50,7 @@ def open_store(url: str, access: StoreAccess) -> "BucketLocation":
     except OSError as error:
         raise OttlaError(f"{access.key_file} cannot be read: {error.strerror}.", code="OTTLA-UNREADABLE") from error
     try:
-        from ottla.log.remote.bucket_store import Bucket, BucketStore
+        from ottla.objects.bucket_store import Bucket, BucketStore
     except ImportError as error:
         raise UsageProblem("obstore is not installed.", hint=f"Install it: {install_command('objects')}") from error
     try:

@@ -17,8 +17,8 @@ from ottla.log.remote.part import (
     footer_size,
 )
 from ottla.log.remote.reader import list_parts
-from ottla.log.remote.store import ObjectMissing, RemoteStore
 from ottla.log.remote_pointer import RemotePart, RemotePointer
+from ottla.objects.store import ObjectMissing, RemoteStore
 
 READ_BYTES = 4 << 20
 READS = 3

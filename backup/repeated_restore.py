@@ -28,8 +28,8 @@ from ottla.log.batch.records import batches_in
 from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.log.remote.part import partition_folder
 from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
+from ottla.protocol.config_tables import RESTORE_BACKUP
 from ottla.protocol.mirrors import TopicOrigin
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
 from .contents import LogManifest

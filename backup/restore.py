@@ -14,10 +14,10 @@ from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import progress
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import Offset, TopicId, TopicIdPartition
+from ottla.protocol.config_tables import REMOTE_ENABLE, RETENTION_GROUPS, groups_of
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.topic_patterns import matching_with_positions
-from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import MetadataImage, Topic
 
 from .contents import DATA, Backup, BackupDamaged, image_in

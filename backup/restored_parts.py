@@ -34,8 +34,8 @@ from ottla.log.remote.deletion_notes import has_other_history, read_notes
 from ottla.log.remote.ownership import read_owner
 from ottla.log.remote.part import PART_BYTES, Footer, PartName, partition_folder, topic_folder
 from ottla.log.remote.reader import list_parts
-from ottla.log.remote.store import list_all
 from ottla.log.remote_pointer import PartsOrigin, RemotePart, RemotePointer
+from ottla.objects.store import list_all
 from ottla.protocol.backups import (
     AdvancePointersRequest,
     PointersRestored,
@@ -43,10 +43,10 @@ from ottla.protocol.backups import (
     TakenOver,
     TakeOverRequest,
 )
+from ottla.protocol.config_rules import elements
+from ottla.protocol.config_tables import REMOTE_ENABLE, RETENTION_GROUPS
 from ottla.protocol.message import pieces
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
-from ottla.raft.metadata.config_rules import elements
-from ottla.raft.metadata.config_tables import REMOTE_ENABLE, RETENTION_GROUPS
 from ottla.raft.metadata.image import MetadataImage, Topic
 from ottla.raft.metadata.recovered_image import PRODUCER_IDS_LEAP
 

@@ -23,11 +23,11 @@ from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.backups import LogRead, ReadLogRequest
+from ottla.protocol.config_tables import BY_BOTH, BY_RECORD, RESTORE_BACKUP
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.primitives import Malformed
 from ottla.protocol.schemas import context_of, id_in, in_context
 from ottla.protocol.sites import last_reserved_id
-from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
 from .contents import Backup, LogManifest

@@ -17,15 +17,21 @@ from ottla.common.messages import eprint, some_of
 from ottla.common.randomness import new_id
 from ottla.common.tasks import bounded_gather
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
+from ottla.protocol.config_rules import MIN_INSYNC, canonical, elements
+from ottla.protocol.config_tables import (
+    CLUSTER_NAME,
+    NEWEST_TABLES,
+    RETENTION_GROUPS,
+    groups_of,
+    without_upgrade_exceptions,
+)
+from ottla.protocol.group_configs import DEAD_LETTERS_PREFIX
 from ottla.protocol.jobs import PAUSED_KEYS
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.topic_names import MAX_TOPIC_NAME
-from ottla.raft.metadata.config_rules import MIN_INSYNC, canonical, elements
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of, without_upgrade_exceptions
 from ottla.raft.metadata.feature_levels import NEWEST
-from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
-from ottla.raft.metadata.image import ALL_BROKERS, CLUSTER_NAME, MetadataImage, Topic
+from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
 from .nodes import Nodes
 from .restored_topics import CONCURRENCY, RestoreTarget

@@ -22,8 +22,8 @@ from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.protocol.backups import DescribedLog, LogRestored, RestoreLogRequest
+from ottla.protocol.config_tables import NOT_RESTORED, RESTORE_BACKUP, RETENTION_GROUPS, groups_of
 from ottla.protocol.message import SCHEMA_TOPIC
-from ottla.raft.metadata.config_tables import NOT_RESTORED, RESTORE_BACKUP, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import Topic
 from ottla.raft.metadata.placement import factor_of_copy
 

@@ -29,7 +29,7 @@ from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.remote.deletion_notes import NOTES, marker_of
 from ottla.log.remote.part import topic_folder
-from ottla.log.remote.store import StoreError, list_all
+from ottla.objects.store import StoreError, list_all
 from ottla.protocol.remote_storage import DIVERGED
 from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 

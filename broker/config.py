@@ -175,7 +175,7 @@ def _check_remote(settings: Settings) -> None:
 
 
 def _is_bucket(url: str) -> bool:
-    from ottla.log.remote.access import LIKE_URL, BadAccess, is_bucket_url  # a node without a store loads none of this
+    from ottla.objects.access import LIKE_URL, BadAccess, is_bucket_url  # a node without a store loads none of this
 
     if LIKE_URL.match(url):
         _check_no_login("remote.storage.url", url)
@@ -381,7 +381,7 @@ def _field(name: str, shown: str | None = None, location: str = "") -> str:
 
 def _hint_for_foreign_setting(name: str) -> str | None:
     """Return a hint on where to set ``name`` if it is a cluster config or a topic config, or else None."""
-    from ottla.raft.metadata.config_tables import NEWEST_TABLES
+    from ottla.protocol.config_tables import NEWEST_TABLES
 
     if (in_ms := in_milliseconds(name)) in NEWEST_TABLES.broker:
         return f"Use {in_ms}, with a unit. While the cluster runs: ottla config set {in_ms}=168h"

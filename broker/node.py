@@ -72,7 +72,7 @@ from .tls.between_nodes import TlsBetweenNodes
 from .tls.certificates import Certificates
 
 if TYPE_CHECKING:
-    from ottla.log.remote.store import RemoteStore
+    from ottla.objects.store import RemoteStore
 
 log = structlog.get_logger(__name__)
 

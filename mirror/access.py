@@ -21,12 +21,12 @@ from ottla.backup.restored_settings import configure, send_change
 from ottla.client.errors import OttlaError, error_for
 from ottla.common.messages import counted, some_of
 from ottla.protocol.admin import ConfigsAltered
+from ottla.protocol.group_configs import NEWEST_GROUP_CONFIGS
 from ottla.protocol.message import pieces
 from ottla.protocol.mirror_state import MirrorState, Notice
 from ottla.protocol.security import requests
 from ottla.protocol.security.requests import AT_ONCE, AclEntry
 from ottla.raft.metadata.feature_levels import REVOCATION_LEVEL, level_to_use
-from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 from ottla.raft.metadata.image import MetadataImage, Security, User
 
 from .configs import accepted

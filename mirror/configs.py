@@ -3,15 +3,15 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ottla.protocol.mirrors import MIRROR_WRITER
-from ottla.raft.metadata.config_rules import ConfigRule, canonical
-from ottla.raft.metadata.config_tables import (
+from ottla.protocol.config_rules import ConfigRule, canonical
+from ottla.protocol.config_tables import (
     NEWEST_TABLES,
     OF_OLD_NODES,
     REMOTE_ENABLE,
     RESTORE_BACKUP,
     RETENTION_GROUPS,
 )
+from ottla.protocol.mirrors import MIRROR_WRITER
 
 from .source import ResourceConfigs
 

@@ -16,6 +16,7 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.model import BrokerId, Buffer, Offset, TopicId, TopicIdPartition
 from ottla.protocol.ancestry import Ancestry
+from ottla.protocol.config_tables import PROTECTED
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import TopicMetadata
@@ -40,7 +41,6 @@ from ottla.protocol.mirrors import (
 )
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.sites import RaiseEpochsRequest, SiteDescribed
-from ottla.raft.metadata.config_tables import PROTECTED
 
 T = TypeVar("T")
 

@@ -19,9 +19,9 @@ from ottla.client.client import Client
 from ottla.client.errors import ConnectFailed, OttlaError
 from ottla.common.messages import counted, some_of
 from ottla.common.tasks import cancel_and_wait
+from ottla.protocol.config_tables import NEWEST_TABLES
 from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
 from ottla.protocol.mirrors import STATE_PREFIX, OriginChange, Truncation
-from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.feature_levels import ANCESTRY_LEVEL
 from ottla.raft.metadata.image import Security
 

@@ -18,10 +18,10 @@ from ottla.client.errors import OttlaError
 from ottla.common.messages import counted, some_of
 from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
+from ottla.protocol.config_rules import elements
+from ottla.protocol.config_tables import NEWEST_TABLES
 from ottla.protocol.mirror_state import Notice
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
-from ottla.raft.metadata.config_rules import elements
-from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
 

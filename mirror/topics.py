@@ -36,13 +36,13 @@ from ottla.common.reasons import Reason
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.ancestry import Ancestry, Descent
+from ottla.protocol.config_rules import elements
+from ottla.protocol.config_tables import NEWEST_TABLES
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notice, PartitionStatus, Rewind, TopicStatus
 from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, OriginChange, TopicOrigin, ancestry_of
 from ottla.protocol.trash import UndeleteMark
-from ottla.raft.metadata.config_rules import elements
-from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.image import DEFAULT_REPLICATION_FACTOR
 from ottla.raft.metadata.placement import factor_of_copy
 

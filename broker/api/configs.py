@@ -16,12 +16,8 @@ from ottla.protocol.admin import (
     ListGroupConfigsRequest,
     ListGroupConfigsResponse,
 )
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.keys import KEY_INDEX, is_indexed
-from ottla.protocol.mirrors import MIRROR_WRITER
-from ottla.raft.metadata.commands import AlterConfigs, AlterGroupConfigs, Body, ConfigChange, LongConfigChange
-from ottla.raft.metadata.config_rules import canonical
-from ottla.raft.metadata.config_tables import (
+from ottla.protocol.config_rules import canonical
+from ottla.protocol.config_tables import (
     DELETE_TOPIC_ENABLE,
     FLUSH,
     INTERNAL_SEGMENT_BYTES,
@@ -32,8 +28,12 @@ from ottla.raft.metadata.config_tables import (
     ConfigTables,
     tables_at,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_configs import AUTOMATIC
+from ottla.protocol.keys import KEY_INDEX, is_indexed
+from ottla.protocol.mirrors import MIRROR_WRITER
+from ottla.raft.metadata.commands import AlterConfigs, AlterGroupConfigs, Body, ConfigChange, LongConfigChange
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.group_configs import AUTOMATIC
 from ottla.raft.metadata.image import ALL_BROKERS, DEFAULT_REPLICATION_FACTOR, MetadataImage, Topic
 from ottla.raft.metadata.placement import count_machines
 

@@ -16,10 +16,10 @@ import structlog
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG, queue_topic
 from ottla.common.scheduling import in_turns
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS
 from ottla.protocol.jobs import DEFAULT_ATTEMPTS, DEFAULT_RETRY_S, OpenQueueRequest
 from ottla.protocol.offsets import EARLIEST
 from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
-from ottla.raft.metadata.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError

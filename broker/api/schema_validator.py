@@ -14,9 +14,9 @@ from ottla.log.batch.pieces import decoded_pieces
 from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch
 from ottla.log.config import LogConfig
+from ottla.protocol.config_tables import BY_BOTH, BY_RECORD
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.schemas import PREFIX_SIZE, SchemasRequest, SchemasResponse, guid_in, id_in
-from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD
 
 from ..errors import ApiError
 from ..replication.replica import Replica

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from ottla.protocol.config_tables import RETENTION_GROUPS, groups_of
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import DeletedGroup, DeleteGroupsRequest, DeleteGroupsResponse
 from ottla.protocol.requests import Response
@@ -17,7 +18,6 @@ from ottla.protocol.share_groups import (
     DescribeShareOffsetsResponse,
     ShareOffset,
 )
-from ottla.raft.metadata.config_tables import RETENTION_GROUPS, groups_of
 
 from ..coordinator.group.decision import refusal
 from ..errors import ApiError

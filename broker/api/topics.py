@@ -8,6 +8,7 @@ from ottla.common.randomness import RandomSource, new_id
 from ottla.common.reasons import ErrorInfo, Reason
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
+from ottla.protocol.config_tables import RESTORE_BACKUP
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
@@ -19,7 +20,6 @@ from ottla.raft.metadata.commands import (
     CreateTopic,
     DeleteTopic,
 )
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
 from ottla.raft.metadata.feature_levels import GROWTH_OFFSETS_LEVEL
 from ottla.raft.metadata.image import Partition, Topic

@@ -19,8 +19,8 @@ from ottla.common.dead_letters import queue_topic
 from ottla.common.owners import QUEUE, Owner
 from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
+from ottla.protocol.group_configs import DEAD_LETTERS_PREFIX
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, INCOMPLETE_HEADER, PATH_HEADER, REASON_LOST
-from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 
 from ..errors import ApiError
 from ..share.record_states import InFlightRecord

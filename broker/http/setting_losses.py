@@ -17,9 +17,9 @@ from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.messages import counted, some_of
 from ottla.log.model import BrokerId, TopicPartitionKey
 from ottla.protocol.admin import ConfigEntry
+from ottla.protocol.config_tables import NEWEST_TABLES, REMOTE_ENABLE, RETENTION_GROUPS, TRASH_RETENTION
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.metadata import TopicMetadata
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, REMOTE_ENABLE, RETENTION_GROUPS, TRASH_RETENTION
 from ottla.raft.metadata.retention import Retention
 
 Changes = Mapping[str, str | None]

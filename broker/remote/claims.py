@@ -23,7 +23,7 @@ from contextlib import suppress
 import structlog
 
 from ottla.log.remote.deletion_notes import NOTES
-from ottla.log.remote.store import ObjectExists, StoreError, list_all
+from ottla.objects.store import ObjectExists, StoreError, list_all
 
 from ..replication.replica_manager import ReplicaManager
 from .store_client import StoreClient

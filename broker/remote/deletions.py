@@ -41,9 +41,9 @@ from ottla.log.remote.lifecycle import PARTS_AT_ONCE
 from ottla.log.remote.ownership import empty_folder, take_over, taken_folders, topic_folder_of
 from ottla.log.remote.part import PartName, folder_of, partition_folder, topic_folder
 from ottla.log.remote.reader import RemoteAccess, RemoteLog, indexed_name
-from ottla.log.remote.store import StoreError, list_all
 from ottla.log.remote_note import DeletionNote, Reason
 from ottla.log.remote_pointer import RemotePointer
+from ottla.objects.store import StoreError, list_all
 from ottla.protocol.backups import PendingDeletion
 from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.commands import Body, NoteRemoteDeletion

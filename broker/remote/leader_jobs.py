@@ -56,9 +56,9 @@ from ottla.log.remote.reader import (
     read_footer,
     unindexed_parts,
 )
-from ottla.log.remote.store import ObjectMissing, StoreError
 from ottla.log.remote_note import Reason
 from ottla.log.remote_pointer import RemotePart, RemotePointer
+from ottla.objects.store import ObjectMissing, StoreError
 from ottla.raft.metadata.commands import AppendedParts, PointerUpdate
 
 from ..replication.replica import Replica

@@ -50,9 +50,9 @@ from ottla.log.remote.builder import has_source
 from ottla.log.remote.lifecycle import Retention, continues_store, is_far_behind
 from ottla.log.remote.part import partition_folder, topic_folder
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
-from ottla.log.remote.store import StoreError
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 from ottla.log.segment.producer_snapshot import decode_snapshot
+from ottla.objects.store import StoreError
 from ottla.protocol.remote_storage import RemoteStoreDescription
 from ottla.raft.metadata.commands import (
     MAX_PARTITIONS_AT_ONCE,

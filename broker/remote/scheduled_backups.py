@@ -17,8 +17,8 @@ import msgspec
 import structlog
 
 from ottla.common.backoff import Backoff
-from ottla.log.remote.access import StoreThreads
-from ottla.log.remote.store import StoreError, list_all
+from ottla.objects.access import StoreThreads
+from ottla.objects.store import StoreError, list_all
 
 from ..replication.replica_manager import ReplicaManager
 from ..settings import Settings

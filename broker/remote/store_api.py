@@ -6,7 +6,7 @@ from ottla.log.errors import LogError
 from ottla.log.remote.deletion_notes import NOTES
 from ottla.log.remote.ownership import is_owner_file, take_over, topic_folder_of
 from ottla.log.remote.part import PartName, topic_folder
-from ottla.log.remote.store import ObjectMissing, StoreError, check_folder, check_name
+from ottla.objects.store import ObjectMissing, StoreError, check_folder, check_name
 from ottla.protocol.backups import (
     DeletionsListed,
     ListDeletionsRequest,

@@ -26,11 +26,11 @@ from ottla.common.randomness import RandomSource, new_id
 from ottla.common.tasks import wait_at_most
 from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemotePartLost, RemoteUnavailable
-from ottla.log.remote.access import BadAccess, StoreThreads, is_bucket_url, read_keys
 from ottla.log.remote.deletion_notes import NOTES, leftovers
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
-from ottla.log.remote.store import (
+from ottla.objects.access import BadAccess, StoreThreads, is_bucket_url, read_keys
+from ottla.objects.store import (
     PAGE,
     STORE_ID,
     ObjectExists,
@@ -40,8 +40,8 @@ from ottla.log.remote.store import (
     StoreError,
     StoreWithKeys,
 )
-from ottla.log.remote.watchdog import Watchdog
-from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
+from ottla.objects.watchdog import Watchdog
+from ottla.protocol.config_tables import COPY_RATE, FETCH_RATE
 
 from ..replication.replica_manager import ReplicaManager
 from ..replication.throttle import TokenBucket, rate_of
@@ -73,7 +73,7 @@ def open_store(stack: ExitStack, settings: Settings, storage: Storage, clock: Cl
     hint = "Set them, or remote.storage.key.file, or remote.storage.cloud.login on a machine of the cloud."
     is_cloud_login = settings.remote_storage_cloud_login
     try:
-        from ottla.log.remote.bucket_store import Bucket, BucketStore
+        from ottla.objects.bucket_store import Bucket, BucketStore
     except ImportError as error:
         raise missing_extra("obstore", "objects") from error
 

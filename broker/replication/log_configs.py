@@ -11,10 +11,8 @@ from msgspec.structs import replace
 
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerId
-from ottla.protocol.keys import is_indexed
-from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.raft.metadata.config_rules import LONG_MAX, canonical, elements
-from ottla.raft.metadata.config_tables import (
+from ottla.protocol.config_rules import LONG_MAX, canonical, elements
+from ottla.protocol.config_tables import (
     FLUSH,
     INTERNAL_SEGMENT_BYTES,
     NEWEST_TABLES,
@@ -22,6 +20,8 @@ from ottla.raft.metadata.config_tables import (
     RETENTION_GROUPS,
     tables_at,
 )
+from ottla.protocol.keys import is_indexed
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 

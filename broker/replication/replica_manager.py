@@ -57,12 +57,12 @@ from ottla.log.partition.data_directory import NO_FILES, NO_SPACE
 from ottla.log.partition.leader_epochs import EpochStart
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.producer_snapshot import SnapshotEntry
+from ottla.protocol.config_tables import RETENTION_GROUPS
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.trash import UndeleteMark
-from ottla.raft.metadata.config_tables import RETENTION_GROUPS
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image

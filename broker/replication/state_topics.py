@@ -6,8 +6,8 @@ They are compacted early (log/cleaning/state_logs.py).
 from ottla.common import kafka_streams
 from ottla.common.owners import CONNECT, STREAMS, has_role
 from ottla.log.config import Urgency
+from ottla.protocol.group_configs import DEAD_LETTERS_PREFIX
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import MetadataImage, Topic
 
 COORDINATOR_BYTES = 64 << 10

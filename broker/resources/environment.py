@@ -18,7 +18,7 @@ from .file_budget import Budgets
 from .sync_threads import SyncThreads
 
 if TYPE_CHECKING:
-    from ottla.log.remote.store import RemoteStore
+    from ottla.objects.store import RemoteStore
 
 
 @dataclass(frozen=True, slots=True)

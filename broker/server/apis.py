@@ -57,7 +57,7 @@ from .quorum import QuorumComponents
 from .readiness import Readiness
 
 if TYPE_CHECKING:
-    from ottla.log.remote.store import RemoteStore
+    from ottla.objects.store import RemoteStore
 
 
 AUDIT_CONFIGS = {"retention.ms": str(30 * 86_400_000)}

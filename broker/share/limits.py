@@ -6,9 +6,9 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG
+from ottla.protocol.config_rules import canonical
+from ottla.protocol.group_configs import NEWEST_GROUP_CONFIGS
 from ottla.protocol.jobs import PAUSED_KEYS, paused_key
-from ottla.raft.metadata.config_rules import canonical
-from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 from ..settings import Settings
 

@@ -5,8 +5,8 @@ import asyncio
 import structlog
 
 from ottla.log.model import Offset
+from ottla.protocol.config_tables import RETENTION_GROUPS, groups_of
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.config_tables import RETENTION_GROUPS, groups_of
 
 from ..errors import ApiError
 from ..peers.coordinator_messages import SharePartitionKey

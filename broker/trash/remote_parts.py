@@ -10,8 +10,8 @@ from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.model import Buffer, TopicIdPartition
 from ottla.log.remote.part import DamagedPart, Footer, folder_of, partition_folder
 from ottla.log.remote.reader import list_parts, read_footer
-from ottla.log.remote.store import ObjectMissing, RemoteStore, StoreError
 from ottla.log.remote_pointer import RemotePointer
+from ottla.objects.store import ObjectMissing, RemoteStore, StoreError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.trash import CopyRead
 

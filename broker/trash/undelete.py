@@ -32,6 +32,7 @@ from ottla.protocol.backups import (
     TakenOver,
     TakeOverRequest,
 )
+from ottla.protocol.config_tables import NOT_RESTORED, PROTECTED, RESTORE_BACKUP, RETENTION_GROUPS, SCHEMA_CONFIGS
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import OriginChange
 from ottla.protocol.offsets import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse
@@ -54,7 +55,6 @@ from ottla.raft.metadata.commands import (
     RestoreRemotePointers,
     UndeleteTopic,
 )
-from ottla.raft.metadata.config_tables import NOT_RESTORED, PROTECTED, RESTORE_BACKUP, RETENTION_GROUPS, SCHEMA_CONFIGS
 from ottla.raft.metadata.feature_levels import RENAMING_UNDELETE_LEVEL, level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, DEFAULT_REPLICATION_FACTOR, MetadataImage, Topic, TrashEntry
 from ottla.raft.metadata.placement import count_machines, factor_of_copy
@@ -71,7 +71,7 @@ from .plan import LIVE, LogPlan, holders_of, lacks, plan_deleted, plan_removed
 from .reader import CommittedReader, Cursor
 
 if TYPE_CHECKING:
-    from ottla.log.remote.store import RemoteStore
+    from ottla.objects.store import RemoteStore
 
     from .remote_parts import RemoteParts
 

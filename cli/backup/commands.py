@@ -89,7 +89,7 @@ def backup_app() -> typer.Typer:
 
 
 def _location(where: str, endpoint: str, region: str, key_file: Path | None) -> "BackupLocation":
-    from ottla.log.remote.access import BadAccess, is_bucket_url
+    from ottla.objects.access import BadAccess, is_bucket_url
 
     try:
         is_bucket = is_bucket_url(where)

@@ -15,7 +15,7 @@ from ottla.client.errors import OttlaError
 from ottla.common.command_errors import UsageProblem
 from ottla.common.durable_files import make_directory
 from ottla.common.messages import counted, eprint
-from ottla.log.remote.access import LIKE_URL
+from ottla.objects.access import LIKE_URL
 from ottla.protocol.addresses import Address
 
 from ..problems import EXIT_DONE, EXIT_INTERRUPTED

@@ -8,10 +8,10 @@ from ottla.client.administration.queues import PAUSED
 from ottla.common.command_errors import UsageProblem
 from ottla.common.owners import OWNER
 from ottla.common.units import as_duration, as_size, plain_setting
+from ottla.protocol.config_rules import ConfigRule, canonical
+from ottla.protocol.config_tables import NOT_RESTORED, RESTORE_BACKUP
+from ottla.protocol.group_configs import AUTOMATIC
 from ottla.protocol.jobs import PAUSED_KEYS
-from ottla.raft.metadata.config_rules import ConfigRule, canonical
-from ottla.raft.metadata.config_tables import NOT_RESTORED, RESTORE_BACKUP
-from ottla.raft.metadata.group_configs import AUTOMATIC
 
 from .document import Table
 

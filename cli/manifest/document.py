@@ -15,7 +15,7 @@ import msgspec
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.text_files import NotText, one_line_end, read_text
-from ottla.raft.metadata.config_rules import suggestion
+from ottla.protocol.config_rules import suggestion
 
 T = TypeVar("T")
 Keys = tuple[str | int, ...]

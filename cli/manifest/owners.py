@@ -8,10 +8,10 @@ from ottla.common import kafka_streams
 from ottla.common.command_errors import check_complete
 from ottla.common.owners import owner_of
 from ottla.mirror.removal import is_saved
+from ottla.protocol.config_tables import RESTORE_BACKUP
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirrors import mirror_in
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 
 
 class ClusterTopics(NamedTuple):

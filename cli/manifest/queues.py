@@ -10,7 +10,7 @@ from ottla.client.administration.requests import ask
 from ottla.client.client import Client
 from ottla.common.dead_letters import PER_TOPIC, PER_TOPIC_CONFIG, TOPIC_CONFIG, configured_topic
 from ottla.protocol.admin import ListGroupConfigsRequest, ListGroupConfigsResponse
-from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS as RULES
+from ottla.protocol.group_configs import NEWEST_GROUP_CONFIGS as RULES
 
 from .configs import declarable, read_configs, written
 from .document import Table, Tables

@@ -14,17 +14,17 @@ from ottla.client.errors import ConfigError, error_for
 from ottla.common.messages import eprint, some_of
 from ottla.common.owners import DJANGO, recorded_owner
 from ottla.protocol.admin import CreatePartitionsRequest, TopicChanged
-from ottla.protocol.keys import INDEX_RETENTION, KEY_INDEX, is_indexed
-from ottla.protocol.message import INT32_MAX, INTERNAL_TOPICS
-from ottla.protocol.metadata import TopicMetadata
-from ottla.protocol.topic_names import topic_name_error
-from ottla.raft.metadata.config_tables import (
+from ottla.protocol.config_tables import (
     DELETE_ON_DISABLE,
     NEWEST_TABLES,
     PROTECTED,
     REMOTE_ENABLE,
 )
-from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
+from ottla.protocol.group_configs import DEAD_LETTERS_PREFIX
+from ottla.protocol.keys import INDEX_RETENTION, KEY_INDEX, is_indexed
+from ottla.protocol.message import INT32_MAX, INTERNAL_TOPICS
+from ottla.protocol.metadata import TopicMetadata
+from ottla.protocol.topic_names import topic_name_error
 from ottla.raft.metadata.retention import Retention
 
 from ..options import is_terminal

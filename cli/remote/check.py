@@ -43,10 +43,10 @@ from ottla.log.remote.part import (
     topic_folder,
 )
 from ottla.log.remote.reader import UNUSABLE_MAX
-from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
 from ottla.log.remote_pointer import RemotePart
+from ottla.objects.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
 from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreRequest, StoreListed, StoreRead
-from ottla.raft.metadata.config_tables import FETCH_RATE
+from ottla.protocol.config_tables import FETCH_RATE
 from ottla.raft.metadata.image import MetadataImage
 
 from ..output import Output, show_document, show_table

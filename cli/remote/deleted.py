@@ -20,9 +20,9 @@ from ottla.common.owners import OWNER
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.part import PartName
-from ottla.log.remote.store import RemoteStore, list_all
 from ottla.log.remote_note import DeletionNote
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
+from ottla.objects.store import RemoteStore, list_all
 from ottla.protocol.backups import (
     BackupRequest,
     DeletionsListed,
@@ -37,10 +37,10 @@ from ottla.protocol.backups import (
     TakenOver,
     TakeOverRequest,
 )
+from ottla.protocol.config_tables import DELETE_ON_DISABLE, NOT_RESTORED, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.protocol.message import pieces
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
-from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, NOT_RESTORED, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.placement import factor_of_copy
 

@@ -16,10 +16,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from ottla.objects.store import ObjectExists, ObjectMissing, RemoteStore, StoreError, list_all
+
 from ..batch.checksum import crc32c
 from ..remote_note import DeletionNote
 from .ownership import topic_folder_of
-from .store import ObjectExists, ObjectMissing, RemoteStore, StoreError, list_all
 
 NOTES = "deleted/"
 USED, DIVERGED, OUTDATED = ".used-", "diverged", "outdated/"

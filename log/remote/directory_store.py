@@ -16,9 +16,9 @@ from ottla.common.clock import Clock
 from ottla.common.cluster_clock import expiry_ms
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking
+from ottla.objects.store import PAGE, ObjectExists, ObjectMissing, StoredObject, StoreError, check_folder, check_name
 
 from ..environment.storage import Buffer, Storage
-from .store import PAGE, ObjectExists, ObjectMissing, StoredObject, StoreError, check_folder, check_name
 
 T = TypeVar("T")
 

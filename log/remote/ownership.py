@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from .store import ObjectExists, ObjectMissing, RemoteStore, list_all
+from ottla.objects.store import ObjectExists, ObjectMissing, RemoteStore, list_all
 
 OWNER, TAKEN = "owner/", "taken/"
 OWNER_BYTES_MAX = 1_000

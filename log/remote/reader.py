@@ -18,6 +18,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ottla.objects.store import RemoteStore, StoredObject, list_all
+
 from ..batch.batch_format import PREFIX_SIZE
 from ..batch.checksum import crc32c
 from ..environment.page_cache import ReadPending
@@ -45,7 +47,6 @@ from .part import (
     precedes,
     substitute_footer,
 )
-from .store import RemoteStore, StoredObject, list_all
 
 BLOCKS_AHEAD = 12
 """The blocks that are downloaded ahead of a sequential reader. At 50 ms a request, that allows about 200 MB/s."""

@@ -33,9 +33,9 @@ from itertools import islice
 from typing import Literal, NamedTuple, TypeAlias
 
 from ottla.log.model import BrokerId, TopicId, TopicIdPartition, new_tuple
+from ottla.protocol.config_tables import AUTO_BALANCE, AWAY_MS, DISK_PERCENT, MOVES_MAX, NEWEST_TABLES
 
 from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, AutomaticMove
-from ..metadata.config_tables import AUTO_BALANCE, AWAY_MS, DISK_PERCENT, MOVES_MAX, NEWEST_TABLES
 from ..metadata.image import (
     ALL_BROKERS,
     DEFAULT_REPLICATION_FACTOR,

@@ -18,10 +18,10 @@ from typing import NamedTuple, get_args
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId
+from ottla.protocol.config_tables import AUTO_DEMOTE
 from ottla.protocol.health import Cause, Outlier
 
 from ..metadata.commands import SetDegraded
-from ..metadata.config_tables import AUTO_DEMOTE
 from ..metadata.image import ALL_BROKERS, Broker, Degradation, MetadataImage
 from .evidence import NOTICEABLE_S, HealthReport
 from .outliers import SATURATED_CPU, cannot_reach, find_outliers

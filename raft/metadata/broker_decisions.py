@@ -6,6 +6,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, PartitionEpoch, TopicId, TopicIdPartition
+from ottla.protocol.config_tables import AUTO_BALANCE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION, without_upgrade_exceptions
 
 from .commands import (
     AssignNodeId,
@@ -22,7 +23,6 @@ from .commands import (
     SetLevel,
     UnfenceBroker,
 )
-from .config_tables import AUTO_BALANCE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION, without_upgrade_exceptions
 from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
 from .election import (
     Brokers,

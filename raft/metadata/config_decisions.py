@@ -3,18 +3,25 @@
 from collections.abc import Mapping, Sequence
 
 from ottla.common.owners import OWNER, recorded_owner
+from ottla.protocol.config_rules import (
+    CANONICAL_CONFIGS_LEVEL,
+    ConfigRule,
+    canonical,
+    canonical_configs,
+    elements,
+    validation_error,
+)
+from ottla.protocol.config_tables import tables_at
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER
 
 from .commands import AlterConfigs, ConfigChange
-from .config_rules import ConfigRule, canonical, canonical_configs, elements, validation_error
-from .config_tables import tables_at
 from .decision import Decision, DecisionContext, refuse
 from .election import next_state
 from .events import ConfigsChanged, Event, PartitionChanged
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, ordered_topics, rules_of
-from .legacy import CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
+from .legacy import REMOTE_STORAGE_LEVEL
 from .remote_decisions import default_policy_error, disabled_pointers, remote_configs_error
 from .results import Done
 

@@ -60,11 +60,6 @@ _COMMANDS: Mapping[type, int] = {
 }
 
 
-def at_level[T](by_first_level: Mapping[int, T], level: int) -> T:
-    """Return the entry that applies at a feature level: the one with the highest key that is not above it."""
-    return by_first_level[max(first for first in by_first_level if first <= level)]
-
-
 def level_of(body: Body) -> int:
     """Return the lowest feature level that supports this kind and version of command.
 

@@ -13,6 +13,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId, new_tuple
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
+from ottla.protocol.config_tables import CLUSTER_NAME
 from ottla.protocol.mirrors import MIRROR_WRITER, TopicOrigin
 from ottla.protocol.security.requests import (
     Mechanism as Mechanism,
@@ -292,7 +293,6 @@ MIN_INSYNC_REPLICAS = "min.insync.replicas"
 UNCLEAN_RECOVERY = "unclean.recovery"
 """Topic config. ``manual`` prevents that the last known leader becomes leader again by itself."""
 
-CLUSTER_NAME = "cluster.name"
 ALL_BROKERS = ""
 """Key of the configs that apply to every broker without a value of its own."""
 

@@ -38,8 +38,6 @@ from .security.commands import RotatePassword, SecurityCommand
 
 # --- levels -----------------------------------------------------------------------------------------------------------
 
-CANONICAL_CONFIGS_LEVEL = 3
-"""Configs are stored in canonical form."""
 AUTO_BALANCE_LEVEL = 3
 """The controller moves replicas by itself, and the metadata has successors of brokers and pinned partitions."""
 REMOTE_STORAGE_LEVEL = 3

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from ottla.log.model import LeaderEpoch, Offset, PartitionEpoch, TopicId
+from ottla.protocol.config_tables import RESTORE_BACKUP, tables_at
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER, STATE_PREFIX, OriginChange, TopicOrigin, Truncation, writer_error
 
 from .commands import AlterOrigins, AlterSite, CreateTopic, RaiseEpochs, TruncateMirrored
-from .config_tables import RESTORE_BACKUP, tables_at
 from .decision import Decision, DecisionContext, refuse
 from .events import (
     ConfigsChanged,

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, PartitionEpoch, TopicId
+from ottla.protocol.config_tables import AUTO_BALANCE
 
 from .commands import (
     MAX_REPLICAS,
@@ -26,7 +27,6 @@ from .commands import (
     MoveReplicas,
     SetDrained,
 )
-from .config_tables import AUTO_BALANCE
 from .decision import Decision, DecisionContext, moved, refuse
 from .election import ElectionResult, next_state, preferred, unclean
 from .events import BrokerChanged, Event, PartitionChanged

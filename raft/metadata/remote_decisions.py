@@ -12,6 +12,8 @@ from msgspec.structs import replace
 
 from ottla.log.model import LeaderEpoch, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.config_rules import elements
+from ottla.protocol.config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 
@@ -23,8 +25,6 @@ from .commands import (
     RestoreRemotePointers2,
     UpdateRemotePointers,
 )
-from .config_rules import elements
-from .config_tables import DELETE_ON_DISABLE, REMOTE_ENABLE, RESTORE_BACKUP
 from .decision import Decision, DecisionContext, refuse
 from .events import (
     Event,

@@ -4,8 +4,9 @@ from collections.abc import Mapping
 from math import inf
 from typing import NamedTuple
 
-from .config_rules import elements
-from .config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of, tables_at
+from ottla.protocol.config_rules import elements
+from ottla.protocol.config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of, tables_at
+
 from .feature_levels import NEWEST
 
 _DEFAULT_NAMES = {topic_name: name for name, topic_name in NEWEST_TABLES.defaults.items()}

@@ -67,7 +67,7 @@ from .decision import Decision, DecisionContext, current_broker, refuse
 from .digests import Digester, is_due
 from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
 from .feature_levels import level_of
-from .group_configs import alter_group_configs
+from .group_config_decisions import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
 from .legacy import decode_stored, released_name, upgraded
 from .mirror_decisions import (

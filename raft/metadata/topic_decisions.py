@@ -6,6 +6,8 @@ from itertools import chain
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
+from ottla.protocol.config_rules import CANONICAL_CONFIGS_LEVEL, canonical_configs, suggestion, validation_error
+from ottla.protocol.config_tables import tables_at
 from ottla.protocol.keys import INDEX_RETENTION, KEY_INDEX, is_indexed
 from ottla.protocol.topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
@@ -16,15 +18,12 @@ from .commands import (
     CreateTopic,
     DeleteTopic,
 )
-from .config_rules import canonical_configs, suggestion, validation_error
-from .config_tables import tables_at
 from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .feature_levels import DEFAULT_FACTOR_LEVEL, level_of
 from .image import DEFAULT_REPLICATION_FACTOR, MIN_INSYNC_REPLICAS, Broker, MetadataImage, Partition, Topic
 from .legacy import (
     AUTO_BALANCE_LEVEL,
-    CANONICAL_CONFIGS_LEVEL,
     LARGE_CLUSTERS_LEVEL,
     SMALL_CLUSTER_PARTITIONS,
     EarlyCreation,

@@ -7,12 +7,12 @@ from msgspec.structs import replace
 
 from ottla.log.model import TopicId
 from ottla.protocol.ancestry import Descent
+from ottla.protocol.config_tables import DELETE_TOPIC_ENABLE, PROTECTED, RESTORE_BACKUP, TRASH_RETENTION, tables_at
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, TopicOrigin, ancestry_of
 from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
 from .commands import ExpireTrash, NoteRemovals, PurgeTrash, StampTrash
-from .config_tables import DELETE_TOPIC_ENABLE, PROTECTED, RESTORE_BACKUP, TRASH_RETENTION, tables_at
 from .decision import Decision, refuse
 from .events import ConfigsChanged, Event, RemotePointerChanged, TrashChanged
 from .image import ALL_BROKERS, MetadataImage, Removal, RemovedRange, Topic, TrashEntry, ordered_topics

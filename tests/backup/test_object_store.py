@@ -157,7 +157,7 @@ def test_without_keys_the_library_is_not_called(
 ) -> None:
     """The library would ask the machine's cloud for some."""
     made: list[str] = []
-    monkeypatch.setattr("ottla.log.remote.bucket_store.from_url", lambda url, **_: made.append(url))
+    monkeypatch.setattr("ottla.objects.bucket_store.from_url", lambda url, **_: made.append(url))
     for name in LOGIN:
         monkeypatch.delenv(name, raising=False)
     for name, value in environment.items():
@@ -180,7 +180,7 @@ def test_without_keys_the_library_is_not_called(
 )
 def test_keys_come_from_a_file(content: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[dict[str, Any]] = []
-    monkeypatch.setattr("ottla.log.remote.bucket_store.from_url", lambda url, **given: made.append(given))
+    monkeypatch.setattr("ottla.objects.bucket_store.from_url", lambda url, **given: made.append(given))
     (tmp_path / "keys").write_text(content)
     open_store("s3://backups/a", StoreAccess("http://127.0.0.1:1", "here", tmp_path / "keys"))
     (given,) = made

@@ -4,8 +4,8 @@ import pytest
 
 from ottla.backup import restored_origins
 from ottla.client.cluster import origins
+from ottla.protocol.config_tables import RESTORE_BACKUP
 from ottla.protocol.mirrors import MIRROR_WRITER, TopicOrigin
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import client, name, send, servers
 from tests.connect.tasks.restores import back_up, bring_back, id_of, origin, set_origin

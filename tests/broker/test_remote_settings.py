@@ -62,7 +62,7 @@ def test_a_directory_may_resemble_a_url(path):
 
 def test_the_library_gets_no_store_without_keys_unless_a_setting_allows_it(tmp_path, monkeypatch):
     """Without keys it would ask the machine's cloud for some, so a fake takes its place."""
-    module, made = pytest.importorskip("ottla.log.remote.bucket_store", reason="obstore is not installed"), []
+    module, made = pytest.importorskip("ottla.objects.bucket_store", reason="obstore is not installed"), []
     monkeypatch.setattr(module, "from_url", lambda url, **given: made.append(given.get("access_key_id")))
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "of-environment")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY", raising=False)

@@ -6,8 +6,8 @@ from pathlib import Path
 from ottla.broker.config import load_settings
 from ottla.broker.settings import Settings, setting_name
 from ottla.cli.app import make_app
-from ottla.raft.metadata.config_tables import NEWEST_TABLES
-from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
+from ottla.protocol.config_tables import NEWEST_TABLES
+from ottla.protocol.group_configs import NEWEST_GROUP_CONFIGS
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -30,7 +30,7 @@ CONSTANTS = {
     "elements of a Kafka request": "protocol.primitives.ELEMENTS_MAX",
     "elements of a Kafka request about groups": "broker.kafka.codec.messages.GROUP_ELEMENTS_MAX",
     "share sessions of Kafka clients on a node": "broker.kafka.request_context.SESSIONS_MAX",
-    "groups with configs of their own": "raft.metadata.group_configs.GROUPS_MAX",
+    "groups with configs of their own": "raft.metadata.group_config_decisions.GROUPS_MAX",
     "bytes of a group id": "protocol.message.GROUP_ID_BYTES_MAX",
     "characters of a group's name in the SDK": "client.cluster.limits.GROUP_MAX",
     "characters of a subscription's pattern": "protocol.topic_patterns.PATTERN_CHARACTERS_MAX",

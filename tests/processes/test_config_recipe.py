@@ -41,7 +41,7 @@ def edited_copy(directory: Path, rule: str, field: str) -> dict[str, str]:
     """Copy the source, make the recipe's two edits, and return the environment in which Python imports the copy."""
     for package in PACKAGES:
         shutil.copytree(ROOT / package, directory / "ottla" / package, ignore=shutil.ignore_patterns("*.so"))
-    insert(directory / "ottla/raft/metadata/config_tables.py", "    topic={\n", rule)
+    insert(directory / "ottla/protocol/config_tables.py", "    topic={\n", rule)
     insert(directory / "ottla/log/config.py", "    local_retention_bytes: int | None = None", f"\n    {field}")
     others = {name: value for name, value in os.environ.items() if not name.startswith("OTTLA_")}
     return {**others, "PYTHONPATH": os.pathsep.join([str(directory), str(ROOT)])}

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 SHOW_MODULES = """
 import atexit, runpy, sys
-prefixes = ("ottla.log.remote.", "ottla.broker.remote", "obstore")
+prefixes = ("ottla.log.remote.", "ottla.objects", "ottla.broker.remote", "obstore")
 atexit.register(lambda: print("loaded:", sorted(name for name in sys.modules if f"{name}.".startswith(prefixes))))
 sys.argv[1:1] = ["start"]
 runpy.run_module("ottla.cli.main", run_name="__main__")

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ottla.raft.metadata.config_rules import ConfigRule
-from ottla.raft.metadata.config_tables import tables_at
-from ottla.raft.metadata.group_configs import group_configs_at
+from ottla.protocol.config_rules import ConfigRule
+from ottla.protocol.config_tables import tables_at
+from ottla.protocol.group_configs import group_configs_at
 
 from .surface import text_of_sections
 

@@ -13,10 +13,10 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from ottla.protocol.config_tables import tables_at
+from ottla.protocol.group_configs import group_configs_at
 from ottla.raft.metadata import commands as kinds, legacy
 from ottla.raft.metadata.commands import Command, ConfigChange, LongConfigChange, encode_command
-from ottla.raft.metadata.config_tables import tables_at
-from ottla.raft.metadata.group_configs import group_configs_at
 from ottla.raft.metadata.image import MetadataImage, empty_image
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from tests.raft.mixed_releases import random_command

@@ -12,8 +12,8 @@ import typer
 
 from ottla.broker.settings import Settings, setting_name
 from ottla.cli.app import make_app
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, FixedConfig
-from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
+from ottla.protocol.config_tables import NEWEST_TABLES, FixedConfig
+from ottla.protocol.group_configs import NEWEST_GROUP_CONFIGS
 
 from .compatible import Entry, Surface
 from .python_surface import text_of

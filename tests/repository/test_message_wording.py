@@ -31,7 +31,7 @@ OF_OTHERS = {
     "connect/connectors/singer/protocol.py": "Singer",
     "connect/connectors/sqlite/source.py": "SQLite",
     "log/batch/compression.py": "cramjam",
-    "log/remote/bucket_store.py": "obstore",
+    "objects/bucket_store.py": "obstore",
     "mirror/settings.py": "msgspec",
     "protocol/frames.py": "msgspec",
     "protocol/json_text.py": "msgspec",

@@ -19,7 +19,7 @@ END_TO_END = {
     "cli connect": "cli/connect/test_connect.py",
     "streams": "streams/runtime/test_workers.py",
     "schemas": "schemas/test_clients.py",
-    "backup": "backup/test_restore.py",
+    "backup objects": "backup/test_restore.py",
     "mirror": "mirror/test_promotion.py",
 }
 """Packages, and a file with a case that uses them in a cluster and is marked ``smoke``."""

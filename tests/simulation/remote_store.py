@@ -16,7 +16,7 @@ from random import Random
 from typing import Any
 
 from ottla.log.environment.storage import Buffer
-from ottla.log.remote.store import PAGE, ObjectExists, ObjectMissing, StoredObject, StoreError, check_folder, check_name
+from ottla.objects.store import PAGE, ObjectExists, ObjectMissing, StoredObject, StoreError, check_folder, check_name
 
 from .loop import PROCESS
 from .network import host_of

@@ -10,8 +10,8 @@ from ottla.broker.diagnosis.remote_store import remote_problems
 from ottla.broker.remote.scheduled_backups import BackupScheduler
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
-from ottla.log.remote.store import STORE_ID, AccessDenied, StoreError
-from ottla.log.remote.watchdog import PROBE_S, RATE_MIN, Watchdog
+from ottla.objects.store import STORE_ID, AccessDenied, StoreError
+from ottla.objects.watchdog import PROBE_S, RATE_MIN, Watchdog
 
 from .tiered import SETTINGS, Tiered, run_tiered
 from .world import SimulatedCluster, simulate

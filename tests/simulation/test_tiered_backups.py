@@ -25,7 +25,7 @@ from ottla.common.command_errors import UsageProblem
 from ottla.log.model import TopicIdPartition
 from ottla.log.remote.part import PartName
 from ottla.protocol.backups import DescribeLogsRequest, DescribeLogsResponse, ReadStoreRequest, StoreRead
-from ottla.raft.metadata.config_tables import FETCH_RATE
+from ottla.protocol.config_tables import FETCH_RATE
 
 from .remote_store import StoreFaults
 from .restoring import folder_of, parts_in, store_of, trim, write_transaction

@@ -11,8 +11,8 @@ from ottla.broker.http import setting_losses
 from ottla.broker.remote.claims import POLL_S
 from ottla.broker.remote.store_client import StoreClient
 from ottla.client.errors import OttlaError
+from ottla.protocol.config_tables import COPY_RATE, FETCH_RATE
 from ottla.protocol.offsets import AT_TIME, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, MAX_TIME
-from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
 
 from .patches import EPOCH_S
 from .recovery import Operator

@@ -23,12 +23,12 @@ from ottla.log.batch.markers import Marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.committed_offsets import OffsetFetchRequest
+from ottla.protocol.config_tables import RESTORE_BACKUP
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import GROUP_ID_BYTES_MAX, pieces
 from ottla.protocol.primitives import Malformed
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import NO_SECURITY, Topic
 from ottla.raft.metadata.image_changes import changed_topics, replaced_topics
 

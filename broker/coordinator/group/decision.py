@@ -26,8 +26,10 @@ from ottla.protocol.committed_offsets import (
     OffsetFetchRequest,
     OffsetFetchResponse,
 )
+from ottla.protocol.config_rules import canonical
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import INTERNAL_TOPICS
@@ -42,8 +44,6 @@ from ottla.protocol.share_groups import (
     ShareGroupHeartbeatResponse,
 )
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
-from ottla.raft.metadata.config_rules import canonical
-from ottla.raft.metadata.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import MetadataImage
 
 from ...errors import ApiError

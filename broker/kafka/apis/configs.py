@@ -20,12 +20,12 @@ from ottla.protocol.admin import (
     DescribeConfigsRequest,
     DescribeConfigsResponse,
 )
+from ottla.protocol.config_rules import LONG_MAX
+from ottla.protocol.config_tables import NEWEST_TABLES, tables_at
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.protocol.message import pieces
-from ottla.raft.metadata.config_rules import LONG_MAX
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
 from ottla.raft.metadata.feature_levels import level_to_use
-from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import ALL_BROKERS, KAFKA, KAFKA_EXTERNAL, MetadataImage
 from ottla.raft.metadata.topic_decisions import topic_name_error
 

@@ -25,7 +25,7 @@ from ottla.client import ConfigError
 from ottla.common.durable_files import make_directory, sync_directory
 from ottla.common.extras import install_command
 from ottla.common.system import sync_file
-from ottla.log.remote.access import BadAccess, is_bucket_url
+from ottla.objects.access import BadAccess, is_bucket_url
 
 from ...model import DestinationError
 from ..credentials import parse_credentials

@@ -9,8 +9,8 @@ from typing import Any
 import obstore
 from obstore.exceptions import AlreadyExistsError, PreconditionError
 
-from ottla.log.remote.bucket_store import LIBRARY_ERRORS, Bucket, http_status
-from ottla.log.remote.store import AccessDenied
+from ottla.objects.bucket_store import LIBRARY_ERRORS, Bucket, http_status
+from ottla.objects.store import AccessDenied
 
 from ...model import DestinationError
 from ..parquet.folder import Denied

@@ -12,8 +12,8 @@ import msgspec
 
 from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
-from ottla.log.remote.access import BadAccess
-from ottla.log.remote.bucket_store import EXAMPLES, Bucket, kind_of
+from ottla.objects.access import BadAccess
+from ottla.objects.bucket_store import EXAMPLES, Bucket, kind_of
 
 from ...checkpoints import Checkpoint, Strategy
 from ...connector import Sink

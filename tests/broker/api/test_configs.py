@@ -18,11 +18,11 @@ from ottla.broker.share.limits import share_limits
 from ottla.log.config import LogConfig
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest
+from ottla.protocol.config_tables import tables_at
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata import legacy
 from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopic
-from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.results import Done, Refused as QuorumRefused
 from ottla.raft.peers.feature_levels import KNOWN

@@ -12,12 +12,12 @@ from ottla.broker.api.topics import TopicsApi
 from ottla.broker.errors import ApiError
 from ottla.broker.settings import Settings
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, CreateTopicRequest, DescribeConfigsRequest
+from ottla.protocol.config_rules import ConfigRule
+from ottla.protocol.config_tables import NEWEST_TABLES, TABLES
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_configs import GROUP_TABLES, NEWEST_GROUP_CONFIGS
 from ottla.raft.metadata.commands import AlterConfigs, LongConfigChange
-from ottla.raft.metadata.config_rules import ConfigRule
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, TABLES
 from ottla.raft.metadata.feature_levels import NEWEST, level_of
-from ottla.raft.metadata.group_configs import GROUP_TABLES, NEWEST_GROUP_CONFIGS
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 from ottla.raft.metadata.results import Done, Refused
 from ottla.raft.metadata.state_machine import UNKNOWN_COMMAND

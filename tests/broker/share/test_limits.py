@@ -8,7 +8,7 @@ from ottla.broker.share.limits import ShareLimits, share_limits
 from ottla.broker.share.record_states import AcknowledgeType
 from ottla.broker.share.share_partition_manager import AcknowledgementBatch, acknowledge
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.group_configs import group_configs_at
+from ottla.protocol.group_configs import group_configs_at
 
 pytestmark = pytest.mark.slow
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from ottla.protocol.group_configs import group_configs_at
 from ottla.protocol.share_groups import duration_ms, is_start
-from ottla.raft.metadata.group_configs import group_configs_at
 
 pytestmark = pytest.mark.slow
 

@@ -21,13 +21,13 @@ from ottla.connect.checkpoints import Checkpoint, CheckpointUpdate
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.log.environment.storage import SystemStorage
-from ottla.log.remote.access import read_keys
-from ottla.log.remote.store import AccessDenied, ObjectMissing, StoreError
+from ottla.objects.access import read_keys
+from ottla.objects.store import AccessDenied, ObjectMissing, StoreError
 
 pytest.importorskip("obstore", reason="obstore is not installed")
 
 from ottla.connect.connectors.objects import ObjectSink
-from ottla.log.remote import bucket_store
+from ottla.objects import bucket_store
 
 URL = "s3://events/ottla"
 PARTITIONS = count()

@@ -13,9 +13,9 @@ from aiohttp import web
 from ottla.common.clock import SystemClock
 from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
-from ottla.log.remote.access import StoreThreads
 from ottla.log.remote.directory_store import ABANDONED_MS, INCOMPLETE, DirectoryStore
-from ottla.log.remote.store import AccessDenied, ObjectExists, ObjectMissing, StoreError, list_all
+from ottla.objects.access import StoreThreads
+from ottla.objects.store import AccessDenied, ObjectExists, ObjectMissing, StoreError, list_all
 from tests.log.builders import HandClock
 from tests.log.remote import servers
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
@@ -52,7 +52,7 @@ def on_disk(storage, clock=None):
 
 
 def in_bucket(endpoint, threads, bucket=servers.BUCKET, keys=servers.KEYS):
-    module = pytest.importorskip("ottla.log.remote.bucket_store", reason="obstore is not installed")
+    module = pytest.importorskip("ottla.objects.bucket_store", reason="obstore is not installed")
     return module.BucketStore(
         module.Bucket(f"s3://{bucket}/{uuid.uuid4()}", lambda: keys, endpoint=endpoint, region=servers.REGION), threads
     )
@@ -110,7 +110,7 @@ async def test_a_listing_is_sorted_and_begins_after_a_name(store, monkeypatch):
             if after.startswith(folder):
                 expected = [name for name in everything if name.startswith(folder) and name > after]
                 assert await names(store, folder, after, 3) == expected[:3], (folder, after)
-    monkeypatch.setattr("ottla.log.remote.store.PAGE", 2)
+    monkeypatch.setattr("ottla.objects.store.PAGE", 2)
     assert [each.name async for each in list_all(store, "t/")] == everything[:5]
 
 
@@ -275,7 +275,7 @@ async def test_calls_run_at_once_up_to_a_limit_and_a_cancelled_one_never_begins(
 
 
 async def test_idle_threads_end_and_others_take_their_place(monkeypatch):
-    monkeypatch.setattr("ottla.log.remote.access.IDLE_S", 0.001)
+    monkeypatch.setattr("ottla.objects.access.IDLE_S", 0.001)
     threads = StoreThreads(1)
     for _ in range(3):
         await asyncio.to_thread((await threads(threading.current_thread)).join)

@@ -3,9 +3,9 @@
 import pytest
 from hypothesis import given, strategies as st
 
+from ottla.protocol.config_rules import canonical
+from ottla.protocol.config_tables import tables_at
 from ottla.raft.metadata.commands import ConfigChange, LongConfigChange
-from ottla.raft.metadata.config_rules import canonical
-from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.legacy import AlterConfigs2, AlterConfigs3, AlterGroupConfigs2, CreateTopic4
 from ottla.raft.metadata.results import Done, Refused
 from tests.broker.small_quorum import TOPIC, A, SmallQuorum

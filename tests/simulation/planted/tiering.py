@@ -14,7 +14,7 @@ from ottla.log.errors import OffsetOutOfRange, RemotePartLost
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.remote.builder import build_part, next_source
 from ottla.log.remote.lifecycle import Retention
-from ottla.log.remote.store import StoreError
+from ottla.objects.store import StoreError
 from ottla.raft.metadata import remote_decisions, state_machine
 
 from .base import Bug, put, together

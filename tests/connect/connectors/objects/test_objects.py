@@ -261,7 +261,7 @@ async def test_without_credentials_nobody_asks_the_machines_cloud(
     url: str, credentials: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made: list[str] = []
-    monkeypatch.setattr("ottla.log.remote.bucket_store.from_url", lambda url, **_: made.append(url))
+    monkeypatch.setattr("ottla.objects.bucket_store.from_url", lambda url, **_: made.append(url))
     monkeypatch.setenv("KEY", "x")
     monkeypatch.setenv("NONE", "")
     with pytest.raises(ConfigError, match="credentials need"):

@@ -24,9 +24,18 @@ from obstore.store import ObjectStore, from_url
 
 from ottla.common.scheduling import RunBlocking
 
-from ..environment.storage import Buffer
 from .access import KEYS, BadAccess
-from .store import PAGE, AccessDenied, ObjectExists, ObjectMissing, StoredObject, StoreError, check_folder, check_name
+from .store import (
+    PAGE,
+    AccessDenied,
+    Buffer,
+    ObjectExists,
+    ObjectMissing,
+    StoredObject,
+    StoreError,
+    check_folder,
+    check_name,
+)
 from .watchdog import MEASURED_BYTES_MIN, RATE_MIN
 
 T = TypeVar("T")

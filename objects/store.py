@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from ..environment.storage import Buffer
+type Buffer = bytes | bytearray | memoryview
 
 PAGE = 1_000
 STORE_ID = "store-id"

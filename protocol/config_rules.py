@@ -11,8 +11,8 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import NamedTuple
 
-from .legacy import CANONICAL_CONFIGS_LEVEL
-
+CANONICAL_CONFIGS_LEVEL = 3
+"""From this feature level on, configs are stored in canonical form."""
 INT_MAX = 2**31 - 1
 LONG_MAX = 2**63 - 1
 

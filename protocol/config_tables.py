@@ -9,10 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.common.owners import OWNER, USER, Owner
-from ottla.protocol.keys import KEY_INDEX
-from ottla.protocol.mirrors import MIRROR_WRITER
 
-from ..peers.feature_levels import KNOWN
 from .config_rules import (
     BROKER_CONFIGS,
     CLUSTER_ONLY,
@@ -25,8 +22,8 @@ from .config_rules import (
     one_of,
     parsed_double,
 )
-from .feature_levels import at_level
-from .image import CLUSTER_NAME
+from .keys import KEY_INDEX
+from .mirrors import MIRROR_WRITER
 
 # --- retention.groups -------------------------------------------------------------------------------------------------
 # The topic config that names the share groups which must have acknowledged a record before it is deleted.
@@ -398,7 +395,7 @@ class _ClusterName(ConfigRule):
         return None if len(value) <= 64 and value.isprintable() else "is a line of up to 64 characters"
 
 
-FLUSH = "flush"
+FLUSH, CLUSTER_NAME = "flush", "cluster.name"
 _LEVEL_7 = _LEVEL_6.extended(
     topic={
         # No decision reads this default, so a node applies it at every level.
@@ -428,10 +425,15 @@ def without_upgrade_exceptions(configs: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in configs.items() if name not in removed}
 
 
+def at_level[T](by_first_level: Mapping[int, T], level: int) -> T:
+    """Return the entry that applies at a feature level: the one with the highest key that is not above it."""
+    return by_first_level[max(first for first in by_first_level if first <= level)]
+
+
 def tables_at(level: int) -> ConfigTables:
     """Return the config rules that apply in a cluster at this feature level."""
     return at_level(TABLES, level)
 
 
-NEWEST_TABLES = tables_at(KNOWN.newest)
+NEWEST_TABLES = TABLES[max(TABLES)]
 """The tables of the newest feature level that this release knows."""

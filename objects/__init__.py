@@ -1,0 +1,1 @@
+"""The client of object stores, which tiered storage, backups and connectors share."""
