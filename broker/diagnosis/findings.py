@@ -11,6 +11,8 @@ from ottla.protocol.security.requests import Operation, ResourceType
 ERROR: Final = "error"
 WARNING: Final = "warning"
 ADVICE: Final = "advice"
+DIAGNOSIS_LEVEL = 7
+"""Nodes whose release lacks this feature level make no diagnosis, and end a connection that asks for one."""
 NAMES_MAX = 5
 ALIKE_MAX = 20
 """Further problems with the same code are only counted."""
@@ -73,6 +75,11 @@ def few(names: Sequence[str]) -> str:
 def few_have(names: Sequence[str]) -> str:
     """Return ``few`` of the names, followed by "has" or "have"."""
     return f"{few(names)} {'has' if len(names) == 1 else 'have'}"
+
+
+def describe_unexamined(parts: Sequence[str]) -> str:
+    """Return the parts of a cluster whose problems are unknown, and the command that says why."""
+    return f"{', '.join(parts)}. For the cause: ottla doctor"
 
 
 def named_nodes(numbers: Iterable[int]) -> list[str]:

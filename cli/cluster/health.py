@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from ottla.broker.diagnosis.findings import DIAGNOSIS_LEVEL, describe_unexamined
 from ottla.client.cluster.reachability import FENCING_S, REMEDY
 from ottla.client.errors import ConnectFailed, NotAuthorized
 from ottla.common.messages import counted, eprint
@@ -43,7 +44,7 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
         if done or not waiting:
             _show(health, output)
         elif time.monotonic() >= explain_s and (
-            message := "\n".join(health["problems"]) or _describe_unreachable(health)
+            message := "\n".join(health["problems"]) or _describe_unreachable(health) or _describe_undiagnosed(health)
         ):
             explain_s = math.inf
             eprint(message)
@@ -95,11 +96,14 @@ def observe(
     listed = (*account.get("voters", ()), *account.get("members", ()))
     members = {int(number): (str(host), int(port)) for number, host, port in listed}
     nodes: list[tuple[int | None, HostAndPort]] = [*sorted(members.items())] or [(None, seed) for seed in seeds]
-    rows = [_row(number, address, probe, ready, unsettled, account.get("cluster_id")) for number, address in nodes]
+    reports = {address: probe(*address) for _, address in nodes}
+    rows = [_row(number, at, reports[at], ready, unsettled, account.get("cluster_id")) for number, at in nodes]
     leader = account.get("quorum_leader")
     clusters = _by_cluster(accounts)
-    diagnosis = _ask_diagnosis(rows, nodes, leader, diagnose)
-    is_serving = diagnosis is None or diagnosis["serving"]  # nodes of the previous release make no diagnosis
+    able = [(row, at) for row, (_, at) in zip(rows, nodes, strict=True) if _makes_diagnosis(reports[at])]
+    diagnosis = _ask_diagnosis(able, leader, diagnose)
+    # A rollback must be able to wait for its last node, although no node can then make a diagnosis.
+    is_serving = not able if diagnosis is None else diagnosis["serving"]
     faults = [] if diagnosis is None else diagnosis["problems"]
     return {
         "healthy": leader is not None and len(clusters) <= 1 and is_serving and all(row["settled"] for row in rows),
@@ -109,17 +113,21 @@ def observe(
         "nodes": rows,
         "problems": [f"{each['text']} {each['hint']}" for each in faults],
         "diagnosis": None if diagnosis is None else faults,
+        "unexamined": ["partitions", "programs"] if diagnosis is None else diagnosis["unexamined"],
     }
 
 
+def _makes_diagnosis(account: dict[str, Any] | None) -> bool:
+    return account is not None and account.get("levels", (1, 1))[1] >= DIAGNOSIS_LEVEL
+
+
 def _ask_diagnosis(
-    rows: list[dict[str, Any]],
-    nodes: list[tuple[int | None, HostAndPort]],
+    nodes: list[tuple[dict[str, Any], HostAndPort]],
     leader: int | None,
     diagnose: Callable[[str, int], dict[str, Any] | None],
 ) -> dict[str, Any] | None:
     """Return the diagnosis of a settled node, preferably the quorum's leader, or else of any that serves clients."""
-    serving = [(row, address) for row, (_, address) in zip(rows, nodes, strict=True) if row["state"] in _SERVING]
+    serving = [(row, address) for row, address in nodes if row["state"] in _SERVING]
     serving.sort(key=lambda each: (not each[0]["settled"], each[0]["node"] != leader))
     return next(filter(None, (diagnose(*address) for _, address in serving[:ATTEMPTS])), None)
 
@@ -143,12 +151,11 @@ def _best_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
 def _row(
     number: int | None,
     address: HostAndPort,
-    probe: Callable[[str, int], dict[str, Any] | None],
+    account: dict[str, Any] | None,
     ready: Callable[[str, int], bool],
     unsettled: Callable[[str, int], str | None],
     cluster_id: str | None,
 ) -> dict[str, Any]:
-    account = probe(*address)
     state = "unreachable" if account is None else account.get("state")
     there = None if account is None else account.get("node_id")
     replaced = number is not None and there is not None and there != number
@@ -176,6 +183,14 @@ def _describe_unreachable(health: dict[str, Any]) -> str:
     return f"No answer at {', '.join(silent)}. If the node runs, check the network. {REMEDY}"
 
 
+def _describe_undiagnosed(health: dict[str, Any]) -> str:
+    if health["diagnosis"] is not None or not all(row["settled"] for row in health["nodes"]):
+        return ""
+    if health["healthy"]:
+        return "The nodes run an earlier release, which makes no diagnosis. Use that release's `ottla doctor`."
+    return "No node has made a diagnosis, so it is unknown whether all partitions serve. For the cause: ottla doctor"
+
+
 def _show(health: dict[str, Any], output: Output) -> None:
     if output is not Output.table:
         show_document(health, output)
@@ -189,9 +204,11 @@ def _verdict(health: dict[str, Any]) -> str:
     if not health["healthy"]:
         return "Not healthy"
     if health["diagnosis"] is None:
-        return "All nodes are settled, but none has made a diagnosis"
-    # A failed connector must not stop a rolling restart, so these problems do not change the exit code.
-    return f"Serving, with {counted(len(health['problems']), 'problem')}" if health["problems"] else "Healthy"
+        return "All nodes are settled"
+    # A connector that has failed, or was not examined, must not stop a rolling restart. So the exit code stays 0.
+    if health["problems"]:
+        return f"Serving, with {counted(len(health['problems']), 'problem')}"
+    return "Serving, but not fully examined" if health["unexamined"] else "Healthy"
 
 
 def _show_table(health: dict[str, Any]) -> None:
@@ -203,6 +220,10 @@ def _show_table(health: dict[str, Any]) -> None:
     eprint(f"{_verdict(health)}: {quorum}{not_ready}.")
     for problem in health["problems"]:
         eprint(problem)
+    if health["diagnosis"] is not None and health["unexamined"]:
+        eprint(f"Not examined: {describe_unexamined(health['unexamined'])}")
+    if message := _describe_undiagnosed(health):
+        eprint(message)
     for row in health["nodes"] if health["diagnosis"] is None else ():
         if row["problem"]:
             eprint(f"n{row['node']} is not settled: {row['problem']}")

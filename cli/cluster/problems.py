@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from ottla.broker.diagnosis.findings import DIAGNOSIS_LEVEL
 from ottla.broker.diagnosis.membership import responses_of
 from ottla.client.errors import OttlaError
 from ottla.common.messages import visible
@@ -13,8 +14,6 @@ if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
     from ottla.client.client import Client
 
-LEVEL = 7
-"""The nodes of earlier releases end a connection that brings the request."""
 TIMEOUT_S, THOROUGH_TIMEOUT_S = 15.0, 30.0
 ATTEMPTS = 3
 
@@ -25,7 +24,7 @@ async def ask_diagnosis(client: "Client", cluster: "ClusterDescription", *, is_t
     from ottla.log.model import BrokerId
 
     responses = responses_of(cluster)
-    nodes = [number for number, details in responses if details.levels[1] >= LEVEL]
+    nodes = [number for number, details in responses if details.levels[1] >= DIAGNOSIS_LEVEL]
     nodes.sort(key=lambda number: (number in cluster.outliers, number != cluster.quorum_leader))
     reason, remedy = "none can be reached", "Check the nodes, and the network from this machine to them."
     if responses and not nodes:

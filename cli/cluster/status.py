@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ottla.broker.diagnosis.balance import REASONS, TURN_ON, describe_pause
+from ottla.broker.diagnosis.findings import describe_unexamined
 from ottla.broker.diagnosis.membership import replaced_nodes, response_of, spare_voters, voters_of
 from ottla.client.cluster.reachability import CODE, REMEDY
 from ottla.client.errors import OttlaError
@@ -139,6 +140,7 @@ def describe_all(
         "nodes": [describe_node(node, cluster) for node in cluster.nodes],
         "problems": [*map(problem_line, diagnosis.faults), *unreachable, *(() if sees_all else (HIDDEN_TOPICS,))],
         "diagnosis": msgspec.to_builtins(diagnosis.faults),
+        "unexamined": list(diagnosis.unexamined),
     }
 
 
@@ -241,6 +243,8 @@ def _show(document: dict[str, Any], output: Output) -> None:
     show_table(_readable(document["nodes"]), _node_columns(document["nodes"]), SPARE_COLUMNS)
     for problem in document["problems"]:
         print(f"\nproblem     {problem}")
+    if document["unexamined"]:
+        print(f"\nunexamined  {describe_unexamined(document['unexamined'])}")
 
 
 def cluster_text(document: Mapping[str, Any]) -> str:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from ottla.broker.diagnosis.findings import describe_unexamined
 from ottla.client.errors import OttlaError
 from ottla.common.figures import exact, figure_of
 from ottla.common.messages import visible
@@ -153,7 +154,7 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
     }
     return {
         **{name: now.status[name] for name in ("cluster_id", "name", "quorum_leader", "quorum_term", "problems")},
-        **{name: now.status[name] for name in ("partitions", "under_replicated", "leaderless")},
+        **{name: now.status[name] for name in ("unexamined", "partitions", "under_replicated", "leaderless")},
         "seconds": None if seconds is None else round(seconds, 3),
         **{name: None if None in rates else _sum(rates) for name, rates in sums.items()},
         "at_least": {name: _sum(rates) for name, rates in sums.items()},
@@ -262,6 +263,7 @@ def heading(document: Mapping[str, Any]) -> list[str]:
         f"in {total('in_bytes_per_s', speed_cell)}, {total('records_per_s', rate_cell)} records/s   "
         f"out {total('out_bytes_per_s', speed_cell)}",
         *(f"problem: {problem}" for problem in document["problems"]),
+        *([f"not examined: {describe_unexamined(document['unexamined'])}"] if document["unexamined"] else []),
         *map(visible, document["unknown"]),
     ]
 

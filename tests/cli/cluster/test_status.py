@@ -2,7 +2,9 @@
 
 import pytest
 
-from tests.helpers.diagnosis import status_of
+from ottla.cli.cluster.status import _show, describe_all
+from ottla.cli.output import Output
+from tests.helpers.diagnosis import diagnosis_of, status_of
 
 from .descriptions import node, three
 
@@ -24,3 +26,9 @@ def test_a_lost_disk_is_named_until_its_node_is_removed() -> None:
     (problem,) = status_of(known, ())["problems"]
     assert problem.startswith("n1 is gone: n3 runs at its address")
     assert problem.endswith("ottla node decommission 1")
+
+
+def test_status_names_the_parts_that_were_not_examined(capsys: pytest.CaptureFixture[str]) -> None:
+    document = describe_all(three(), (), diagnosis_of(three(), unexamined={"dead_letters": "they were not read"}))
+    _show(document, Output.table)
+    assert "unexamined  dead letters." in capsys.readouterr().out

@@ -54,6 +54,7 @@ def look(at_s: float, *, ends: int | None, lag: int | None, figures: NodeCounter
         "quorum_leader": 1,
         "quorum_term": 2,
         "problems": [],
+        "unexamined": [],
         "partitions": 3,
         "under_replicated": 0,
         "leaderless": 0,
