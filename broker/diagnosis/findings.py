@@ -48,7 +48,8 @@ class Finding(NamedTuple):
     """A problem as a rule reports it. The first six fields are those of a ``Problem``.
 
     ``cause`` is the subject whose failure would explain it. With ``keeps_remedy``, repairing that subject may not be
-    enough. ``needs`` are the permissions without which a user sees only the code.
+    enough. ``needs`` are the permissions without which a user sees only the code. ``if_denied`` is a permission that
+    the remedy needs, and the remedy for a user who lacks it.
     """
 
     severity: Severity
@@ -60,6 +61,11 @@ class Finding(NamedTuple):
     cause: str = ""
     keeps_remedy: bool = False
     needs: tuple[Need, ...] = ()
+    if_denied: tuple[Need, str] | None = None
+
+    def remedy_for(self, may: May) -> str:
+        """Return the remedy that a user can follow."""
+        return self.remedy if self.if_denied is None or may(*self.if_denied[0]) else self.if_denied[1]
 
 
 def of_node(number: int) -> str:
@@ -124,22 +130,23 @@ def _with_effect(cause: Finding, effect: Finding) -> Finding:
     )
 
 
-def own_findings(findings: Iterable[Finding], may: May) -> list[Finding]:
-    """Return the findings about a team's own groups and programs. It learns nothing of the others, not even a count."""
-    return [each for each in findings if each.needs and all(may(*need) for need in each.needs)]
+def shown_to(findings: Iterable[Finding], may: May, *, is_team: bool = False) -> tuple[Problem, ...]:
+    """Return the problems that a user sees. Hidden ones are counted, so that the cluster does not look healthy.
 
-
-def shown_to(findings: Iterable[Finding], may: May) -> tuple[Problem, ...]:
-    """Return the problems that a user sees. Hidden ones are counted, so that the cluster does not look healthy."""
+    A team sees the problems of its own groups and programs, and learns nothing of the others, not even a count.
+    """
     problems: list[Problem] = []
     counts, omitted = Counter[str](), dict[tuple[Severity, str, bool], list[Finding]]()
     for each in findings:
         is_hidden = not all(may(*need) for need in each.needs)
+        if is_team and (is_hidden or not each.needs):
+            continue
         counts[each.code] += not is_hidden
         if is_hidden or counts[each.code] > ALIKE_MAX:
             omitted.setdefault((each.severity, each.code, is_hidden), []).append(each)
         else:
-            problems.append(Problem(each.severity, each.code, each.subject, each.text, each.remedy, dict(each.facts)))
+            remedy = each.remedy_for(may)
+            problems.append(Problem(each.severity, each.code, each.subject, each.text, remedy, dict(each.facts)))
     problems += _counted(omitted, may)
     return tuple(sorted(problems, key=lambda each: _SEVERITIES[each.severity]))
 

@@ -11,7 +11,7 @@ from ottla.common.messages import show_duration
 from ottla.common.streams_topics import REGISTRY_SUFFIX
 
 from .findings import ADVICE, WARNING, Finding, Need
-from .readers import retry_remedy
+from .readers import IF_RETIRED, retry_remedy
 
 DEFAULT_WORKERS = "connect"
 UNLIMITED = {"retention.ms": "-1", "retention.bytes": "-1", "retention.groups": ""}
@@ -72,12 +72,8 @@ def application_problems(applications: Iterable[FailedApplication], now_ms: int)
     for name, error, time_ms in applications:
         ago = show_duration(max(0, now_ms - time_ms) / 1000)
         text = f"The Streams application {name} failed {ago} ago: {error.rstrip('.')}."
-        registry = name + REGISTRY_SUFFIX
-        remedy = (
-            "Remove the cause, and start its workers again. If it is retired for good, delete its worker registry, "
-            f"after which its offsets can expire: ottla topic rm {registry}"
-        )
-        need: Need = ("read", "topic", registry)  # the error may contain a record's data
+        remedy = f"Remove the cause, and start its workers again. {IF_RETIRED}"
+        need: Need = ("read", "topic", name + REGISTRY_SUFFIX)  # the error may contain a record's data
         yield Finding(WARNING, "OTTLA-APPLICATION-FAILED", f"streams:{name}", text, remedy, needs=(need,))
 
 

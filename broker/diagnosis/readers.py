@@ -1,6 +1,7 @@
 """Reports groups that make no progress, records that retention deletes unread, and dead letters that wait."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from shlex import quote
 
 from ottla.client.administration.progress_texts import dead_warning, loss_warning, risk_warning, summary
@@ -16,6 +17,7 @@ IDLE_S = 3_600
 RESTART_S = 60
 """The workers of an application may be away for this long, as during a deployment."""
 APPLICATION_STOPPED = "OTTLA-APPLICATION-STOPPED"
+IF_RETIRED = "If it will never run again, `ottla streams reset FILE` lists its state, and asks before it deletes that."
 
 
 def reader_finding(severity: Severity, code: str, group: str, topic: str, text: str, remedy: str) -> Finding:
@@ -37,14 +39,14 @@ def reader_problems(
     for each in sorted(notable, key=most_urgent_first):
         if each.members or not is_mirrored(each.topic):  # otherwise it reads the source
             stored_in = configured_topic(group_configs.get(each.group, {}), each.topic)
-            found = (*_losses(each, now_ms, stored_in, is_mirrored=is_mirrored(each.topic)), *_stall(each, now_ms))
-            for severity, code, text, remedy in found:
-                text = f"{each.group} in {each.topic}: {text}"
-                finding = reader_finding(severity, code, each.group, each.topic, text, remedy)
-                yield _of_program(finding, each)
+            yield from _losses(each, now_ms, is_mirrored=is_mirrored(each.topic))
+            yield from _dead_jobs(each, stored_in)
+            yield from (_finding(each, *stall) for stall in _stall(each, now_ms))
 
 
-def _of_program(finding: Finding, progress: Progress) -> Finding:
+def _finding(progress: Progress, severity: Severity, code: str, text: str, remedy: str) -> Finding:
+    text = f"{progress.group} in {progress.topic}: {text}"
+    finding = reader_finding(severity, code, progress.group, progress.topic, text, remedy)
     if progress.kind == "queue":
         return finding._replace(subject=f"queue:{progress.topic}")
     if finding.code == APPLICATION_STOPPED:  # one problem for all its inputs, and for its failure
@@ -63,31 +65,47 @@ def _forget(progress: Progress) -> str:
     return f"Start a consumer of this topic. If the group has left it: {command}"
 
 
-def _losses(
-    progress: Progress, now_ms: int, stored_in: str, *, is_mirrored: bool
-) -> Iterator[tuple[Severity, str, str, str]]:
+def _losses(progress: Progress, now_ms: int, *, is_mirrored: bool) -> Iterator[Finding]:
     group, topic = quote(progress.group), progress.topic
     if (loss := loss_warning(progress)) is not None:
         remedy = (
             f"The warning ends an hour after the group has gone on. To see the partitions: ottla group show {group}"
         )
-        yield WARNING, "OTTLA-UNREAD-DELETED", loss, remedy
-    if (risk := risk_warning(progress, now_ms)) is not None:
-        setting = f"retention.{'bytes' if progress.risk == 'size' else 'ms'}=-1"
-        keep = f"set {setting} in the source of the mirror." if is_mirrored else f"ottla topic set {topic} {setting}"
-        remedy = f"Let the group catch up, or keep the records: {keep}"
-        if progress.status == "unsubscribed":
-            remedy = _forget(progress)
-        elif progress.risk == "offsets":
-            remedy = f"Start its consumers before then. If nobody needs the group: ottla group rm {group}"
-        yield WARNING, "OTTLA-UNREAD-AT-RISK", risk, remedy
-    if (dead := dead_warning(progress)) is not None:
-        remedy = retry_remedy(
-            f"ottla queue dead {topic} -g {group}", stored_in, queue_retry_group(topic, progress.group)
-        )
-        if not progress.dead:
-            remedy = f"Read the log of its workers. To keep such jobs: ottla queue set -g {group} --dead-letters TOPIC"
-        yield WARNING, "OTTLA-DEAD-LETTERS", dead, remedy
+        yield _finding(progress, WARNING, "OTTLA-UNREAD-DELETED", loss, remedy)
+    if (risk := risk_warning(progress, now_ms)) is None:
+        return
+    at_risk = partial(_finding, progress, WARNING, "OTTLA-UNREAD-AT-RISK", risk)
+    setting = f"retention.{'bytes' if progress.risk == 'size' else 'ms'}=-1"
+    if progress.status == "unsubscribed":
+        yield at_risk(_forget(progress))
+    elif progress.risk == "offsets":
+        yield at_risk(f"Start its consumers before then. If nobody needs the group: ottla group rm {group}")
+    elif is_mirrored:
+        yield at_risk(f"Let the group catch up, or keep the records: set {setting} in the source of the mirror.")
+    else:
+        keep = f"keep the records: ottla topic set {topic} {setting}"
+        need: Need = ("alter-configs", "topic", topic)
+        ask = f"Let the group catch up, or ask the owner of {topic} to {keep}"
+        yield at_risk(f"Let the group catch up, or {keep}")._replace(if_denied=(need, ask))
+
+
+def _dead_jobs(progress: Progress, stored_in: str) -> Iterator[Finding]:
+    if (text := dead_warning(progress)) is None:
+        return
+    group, topic = quote(progress.group), progress.topic
+    dead = partial(_finding, progress, WARNING, "OTTLA-DEAD-LETTERS", text)
+    if not progress.dead:
+        yield dead(f"Read the log of its workers. To keep such jobs: ottla queue set -g {group} --dead-letters TOPIC")
+        return
+    command = f"ottla queue dead {topic} -g {group}"
+    # By default, the dead letters of a queue on another team's topic belong to that team.
+    need: Need = ("read", "topic", stored_in)
+    ask = (
+        f"This user may not read them in {stored_in}. Ask a super user to look at them, and to retry them: {command}. "
+        f"Then keep later ones in a topic of your own: ottla queue set -g {group} --dead-letters TOPIC"
+    )
+    remedy = retry_remedy(command, stored_in, queue_retry_group(topic, progress.group))
+    yield dead(remedy)._replace(if_denied=(need, ask))
 
 
 def _stall(progress: Progress, now_ms: int) -> Iterator[tuple[Severity, str, str, str]]:
@@ -107,10 +125,7 @@ def _stall(progress: Progress, now_ms: int) -> Iterator[tuple[Severity, str, str
         yield ADVICE, "OTTLA-GROUP-IDLE", text, _forget(progress)
     elif status == "stopped" and progress.kind == "streams" and waited_s > RESTART_S:
         # A worker that is killed, or runs out of memory, records no failure.
-        remedy = (
-            "Start a worker of this Streams application. If it is retired for good, delete its offsets, "
-            f"without which it cannot continue where it stopped: ottla group rm {group}"
-        )
+        remedy = f"Start a worker of this Streams application. It continues where it has stopped. {IF_RETIRED}"
         yield WARNING, APPLICATION_STOPPED, text, remedy
     elif status == "stopped" and progress.kind != "queue" and not progress.members and is_old:
         remedy = f"Start its consumers. If nobody needs the group: ottla group rm {group}"

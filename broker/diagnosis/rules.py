@@ -111,12 +111,12 @@ def _unexamined(reasons: Mapping[str, str]) -> Iterator[Finding]:
         yield Finding(ADVICE, "OTTLA-NOT-EXAMINED", "cluster", text, "Solve any other problem, and try again.")
 
 
-def presented(seen: Observation, findings: Sequence[Finding], may: May) -> Diagnosis:
+def presented(seen: Observation, findings: Sequence[Finding], may: May, *, is_team: bool = False) -> Diagnosis:
     """Return the diagnosis as a user may see it."""
     topics, is_known = seen.topics, seen.knows_partitions
     return Diagnosis(
         name=seen.name,
-        problems=shown_to(findings, may),
+        problems=shown_to(findings, may, is_team=is_team),
         is_serving=not any(each.code in OUTAGES for each in findings),
         leaderless=sum(each.count for each in topics.leaderless.values()) if is_known else None,
         under_replicated=topics.under_replicated if is_known else None,

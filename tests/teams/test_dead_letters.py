@@ -112,13 +112,24 @@ def test_the_default_name_cannot_take_effect_without_that_permission(shared: Sha
         assert {each.name: each.value for each in client.admin.group_config("a.unused")}[PER_TOPIC_CONFIG] == "true"
 
 
-def test_a_team_sees_only_its_own_problems(shared: Shared) -> None:
-    def groups(team: str) -> set[str]:
-        request = Request(f"http://{shared.running.servers[0]}/v1/problems")
-        request.add_header("Authorization", f"Bearer {shared.tokens[team]}")
-        with urlopen(request, timeout=60) as response:
-            return {each["facts"].get("group") for each in json.load(response)["problems"]}
+def remedies(shared: Shared, team: str) -> dict[str, str]:
+    """Return the remedy for each group of which a team sees a problem."""
+    request = Request(f"http://{shared.running.servers[0]}/v1/problems")
+    request.add_header("Authorization", f"Bearer {shared.tokens[team]}")
+    with urlopen(request, timeout=60) as response:
+        return {each["facts"].get("group"): each["hint"] for each in json.load(response)["problems"]}
 
+
+def test_a_team_sees_only_its_own_problems(shared: Shared) -> None:
     reject_one_of_each(shared, "a.seen", ["a.watched"])
-    wait_until(lambda: "a.seen" in groups("a"))
-    assert groups("b") == set()
+    assert wait_until(lambda: remedies(shared, "a").get("a.seen")).startswith("Find out why they failed")
+    assert remedies(shared, "b") == {}
+
+
+def test_a_team_gets_a_remedy_that_it_may_follow_for_a_queue_on_a_foreign_topic(shared: Shared) -> None:
+    assert shared.command("admin", "acl grant a consume b.lent")[0] == 0
+    reject_one_of_each(shared, "a.guest", ["b.lent"])
+    assert shared.command("a", "queue dead b.lent -g a.guest")[0] != 0
+    remedy = wait_until(lambda: remedies(shared, "a").get("a.guest"), accept=lambda it: it and "queue dead" in it)
+    assert remedy.startswith("This user may not read them in dlq.b.lent.")
+    assert shared.command("a", remedy.rpartition(": ottla ")[2].replace("TOPIC", "dlq.a.guest"))[0] == 0

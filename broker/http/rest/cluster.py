@@ -14,7 +14,6 @@ from ottla.protocol.problems import Diagnosis, Problem
 from ottla.raft.metadata.image import MetadataImage
 
 from ...diagnosis.balance import REASONS, describe_pause
-from ...diagnosis.findings import own_findings, shown_to
 from ...diagnosis.rules import presented
 from ...diagnosis.stopping import second_node_warning
 from ...metrics.topic_traffic import is_user_topic
@@ -85,14 +84,9 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
 async def list_problems(context: RestContext, query: Nothing) -> ProblemList:
     """Return the problems of the cluster, the most urgent first. A team gets only those of its own programs."""
     caller = current_caller()
-    sees_all = sees_all_metrics(caller)
+    is_team = not sees_all_metrics(caller)
     seen, findings = await (await context.around.observer()).findings()
-    diagnosis = presented(seen, findings, caller.may)
-    if not sees_all:
-        diagnosis = msgspec.structs.replace(
-            diagnosis, problems=shown_to(own_findings(findings, caller.may), caller.may)
-        )
-    return _listed(diagnosis)
+    return _listed(presented(seen, findings, caller.may, is_team=is_team))
 
 
 def _listed(diagnosis: Diagnosis) -> ProblemList:

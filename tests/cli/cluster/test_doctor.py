@@ -1,5 +1,7 @@
 """The rules of the diagnosis, and `ottla doctor`, for the descriptions that nodes send."""
 
+import re
+
 import msgspec
 import pytest
 
@@ -280,3 +282,17 @@ def test_an_application_whose_workers_were_killed_is_one_problem() -> None:
     (found,) = examine(three(), groups=stopped(120), applications=[FailedApplication("shop", "KeyError")])
     assert (found.code, "KeyError" in found.text) == ("OTTLA-APPLICATION-FAILED", True)
     assert ("describe", "topic", "b") in found.needs
+
+
+def test_no_remedy_for_an_application_deletes_a_part_of_its_state() -> None:
+    stopped = Progress("shop", "orders", None, "streams", "stopped", lag=5, behind_s=120)
+    for seen in ({"groups": [stopped]}, {"applications": [FailedApplication("shop", "KeyError")]}):
+        (found,) = examine(three(), **seen)
+        assert re.findall(r"ottla \w+ \w+", found.remedy) == ["ottla streams reset"]
+
+
+def test_a_team_is_not_told_to_change_the_retention_of_another_team() -> None:
+    seen = observation(three(), groups=[Progress("a.g", "b.t", None, "consumer", "behind", lag=5, risk="size")])
+    (own,) = presented(seen, diagnose(seen), lambda *_: True).faults
+    (foreign,) = presented(seen, diagnose(seen), lambda operation, *_: operation == "describe", is_team=True).faults
+    assert ("ask the owner of b.t" in own.remedy, "ask the owner of b.t" in foreign.remedy) == (False, True)
