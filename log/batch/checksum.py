@@ -30,24 +30,10 @@ def _by_crc32c_package() -> _Checksum:
     return implementation
 
 
-def _by_crcmod() -> _Checksum:
-    import crcmod.predefined
-
-    implementation = crcmod.predefined.mkCrcFun("crc-32c")
-
-    def checksum(data: Buffer, value: int = 0) -> int:
-        # crcmod's C extension refuses a memoryview that does not own its bytes.
-        return implementation(bytes(data), value)  # type: ignore[no-any-return]
-
-    return checksum
-
-
 def _choose() -> _Checksum:
     with suppress(ImportError, AttributeError):
         return _by_crc32c_extension()
-    with suppress(ImportError):
-        return _by_crc32c_package()
-    return _by_crcmod()
+    return _by_crc32c_package()
 
 
 crc32c: _Checksum = _choose()

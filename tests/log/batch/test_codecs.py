@@ -30,9 +30,7 @@ CODECS = list(Compression)
 REAL_CODECS = CODECS[1:]
 
 
-@pytest.mark.parametrize(
-    "implementation", [checksum._by_crc32c_extension(), checksum._by_crc32c_package(), checksum._by_crcmod()]
-)
+@pytest.mark.parametrize("implementation", [checksum._by_crc32c_extension(), checksum._by_crc32c_package()])
 @pytest.mark.parametrize(("data", "expected"), VECTORS)
 def test_crc32c_vectors(implementation, data: bytes, expected: int) -> None:
     assert implementation(data, 0) == expected
@@ -45,9 +43,13 @@ def test_the_package_stands_in_if_its_extension_has_moved(monkeypatch: pytest.Mo
     assert checksum._choose() is checksum._by_crc32c_package()
 
 
-def test_crcmod_stands_in_where_crc32c_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "crc32c", None)
-    assert checksum._choose()(b"123456789", 0) == crcmod.predefined.mkCrcFun("crc-32c")(b"123456789")
+@given(st.binary(max_size=2000), st.integers(1, 20), st.integers(0, 2000))
+@settings(deadline=None)
+def test_checksums_equal_those_of_crcmod(data: bytes, repeat: int, split: int) -> None:
+    content = data * repeat
+    expected = crcmod.predefined.mkCrcFun("crc-32c")(content)
+    assert checksum.crc32c(content) == expected
+    assert checksum.crc32c(memoryview(content)[split:], checksum.crc32c(content[:split])) == expected
 
 
 @given(st.sampled_from(CODECS), st.binary(max_size=2000), st.integers(1, 100))
