@@ -14,16 +14,6 @@ REMEMBERED_MAX = 1_000
 _WORD = re.compile(r"[^\W_]+")
 _HEXADECIMAL = re.compile(r"[a-fA-F]{4,}")  # a part of a UUID may have no digit
 
-_GENERATED = re.compile(r"(?!\d{1,9}$)([a-fA-F\d]{8,}|(?=.{8}).*\d\D+\d+\D.*|(?=.{8}).*\D\d+\D+\d.*)")
-
-
-def looks_generated(name: str) -> bool:
-    """Whether a name is of Kafka's console tools, or has a timestamp or a long word of mixed digits and letters.
-
-    Shorter numbers are often those of tenants or accounts.
-    """
-    return name.startswith("console-consumer-") or any(_GENERATED.fullmatch(word[:64]) for word in _WORD.findall(name))
-
 
 def _family_of(name: str) -> tuple[str, ...]:
     return tuple(word if word.isalpha() and not _HEXADECIMAL.fullmatch(word) else "" for word in _WORD.findall(name))
@@ -38,7 +28,7 @@ class EvictionQueue:
     def add(self, name: str, used_ms: int) -> None:
         heappush(self._families.setdefault(_family_of(name), []), (used_ms, name))
 
-    def families(self) -> list[list[tuple[int, str]]]:
+    def _all_families(self) -> list[list[tuple[int, str]]]:
         """Return the times and names of each family, as a heap."""
         alone: dict[tuple[tuple[str, ...], int], list[tuple[int, str]]] = {}
         for words, names in self._families.items():
@@ -49,7 +39,7 @@ class EvictionQueue:
     def surplus(self) -> Iterator[str]:
         """Yield names until REMEMBERED_MAX are left. Call it once."""
         surplus = sum(map(len, self._families.values())) - REMEMBERED_MAX
-        families = [(-len(names), names) for names in self.families()]
+        families = [(-len(names), names) for names in self._all_families()]
         heapify(families)
         for _ in range(surplus):
             _, names = heappop(families)

@@ -419,19 +419,17 @@ class ReadersRequest(msgspec.Struct, frozen=True, tag="find_readers"):
     topic: str
     topic_id: TopicId
     partition: int
-    is_mirrored: bool
 
 
 class CommittedReader(NamedTuple):
-    """A group's committed offset. ``dormant_ms`` is the time of its commit, if it is dormant."""
+    """A group's committed offset."""
 
     offset: Offset
     group: str
-    dormant_ms: int | None
 
 
 class ReadersResponse(msgspec.Struct, frozen=True, tag="readers_found"):
-    """The dormant groups, and of the others the one with the lowest offset. None if this broker cannot tell."""
+    """The group with the lowest offset, if there is one. None if this broker cannot tell."""
 
     readers: tuple[CommittedReader, ...] | None
 

@@ -54,7 +54,7 @@ def tombstones_missed(key: TopicPartition, offset: int, removed: RemovedTombston
     return TombstonesMissed(
         f"{key}: compaction has removed tombstones below offset {removed.below} while this reader was at {offset}, so "
         "a table or copy that it keeps may still have deleted keys. Tombstones stay only for delete.retention.ms if "
-        "the topic sets it, or if the reader has no group or a throw-away one.",
+        "the topic sets it, or if the reader has no group.",
         hint="Empty the copy and read from the start, or continue without these deletions: seek, or ottla group seek "
         f"GROUP --to earliest, or --to {key.topic}:{key.partition}:{offset}.",
     )

@@ -6,9 +6,6 @@ from functools import partial
 
 import pytest
 
-from ottla.broker.coordinator.eviction import looks_generated
-from ottla.broker.coordinator.group.tombstone_holds import STOP_MS, STOPS_MAX, find_readers, lasting
-from ottla.broker.peers.coordinator_messages import CommittedReader, ReadersRequest
 from ottla.client import ConfigError, TombstonesMissed
 from ottla.common.tasks import wait_at_most
 from ottla.connect import Sink, run as connectors
@@ -119,29 +116,31 @@ def test_an_idle_topic_loses_its_tombstones_once_they_are_read():
     run(work, COMPACTED)
 
 
-@pytest.mark.parametrize("group", [None, f"cache-{uuid.UUID(int=7**45)}"])
-def test_a_topic_without_a_lasting_group_loses_its_tombstones(group):
+def test_a_topic_without_groups_loses_its_tombstones():
     async def work(cluster, client):
-        if group:
-            await read(client, group)
         await write(client, KEYS, None)
-        await compact(cluster, client, days=2)
-        assert tombstones(cluster) == {3 if group else 0}
         await compact(cluster, client, days=2)
         assert tombstones(cluster) == {0}
 
     run(work, COMPACTED)
 
 
-@pytest.mark.parametrize(("is_mirrored", "holder"), [(False, "cache-9f3c01ab"), (True, "copy")])
-def test_a_generated_name_holds_nothing_in_a_mirrored_topic(is_mirrored, holder):
+@pytest.mark.parametrize(
+    "groups", [[f"cache-{uuid.UUID(int=7**45)}"], [f"tenant-{number}" for number in range(12)]], ids=["uuid", "tenants"]
+)
+def test_stopped_groups_of_any_name_keep_their_tombstones_until_they_are_removed(groups):
     async def work(cluster, client):
-        for offset, group in enumerate(("cache-9f3c01ab", "copy")):
-            await client.admin.set_offsets(group, {("t", 0): offset})
-        node = cluster.members["b1"].node.components
-        shards = tuple(range(len(node.groups.topic.partitions)))
-        request = ReadersRequest(shards, "t", node.manager.image.topics["t"].topic_id, 0, is_mirrored)
-        assert [each.group for each in (await find_readers(node.groups, request)).readers] == [holder]
+        for group in groups:
+            await client.admin.set_offsets(group, {("t", 0): 3})
+            cluster.loop.passed_s += DAY_S / 12
+            await asyncio.sleep(6)
+        await write(client, KEYS, None)
+        await compact(cluster, client, days=8, times=3)
+        assert tombstones(cluster) == {3}
+        for group in groups:
+            await client.admin.delete_group(group)
+        await compact(cluster, client, days=2)
+        assert tombstones(cluster) == {0}
 
     run(work, COMPACTED)
 
@@ -264,26 +263,3 @@ def test_a_sink_that_has_missed_tombstones_stops_until_it_is_moved():
         assert written[3:] == [7]
 
     run(work, BRIEF)
-
-
-@pytest.mark.parametrize(
-    ("name", "is_generated"),
-    [
-        *((name, False) for name in ("billing", "orders-v2", "eu-west-1", "k8s-e2e", "orders-20270105", "s3sink2")),
-        *((name, False) for name in ("sync-tenant-10042", "account-123456789")),
-        *((name, True) for name in ("console-consumer-48213", "cache-9f3c01ab", "x7Kq2mZp4", "app_1767225600")),
-    ],
-)
-def test_generated_names(name, is_generated):
-    assert looks_generated(name) == is_generated
-
-
-@pytest.mark.parametrize("name", ["run-{}".format, lambda n: f"run-{'klmnopqrstuvwxyz'[n] * 6}"])
-def test_a_family_is_thrown_away_only_if_its_groups_have_stopped_one_after_another(name):
-    def kept(count, apart_ms):
-        readers = [CommittedReader(n, name(n), n * apart_ms) for n in range(count)]
-        return len(list(lasting([*readers, CommittedReader(0, "billing", 0), CommittedReader(0, name(15), None)])))
-
-    assert kept(STOPS_MAX, STOP_MS) == STOPS_MAX + 2
-    assert kept(STOPS_MAX + 1, 1000) == STOPS_MAX + 3
-    assert kept(STOPS_MAX + 1, STOP_MS) == 2
