@@ -8,6 +8,9 @@ Several:        ``~.`` and base64url of
     | crc32c of the topic's id: u32 | partitions: varint | (offset + 1, or 0 without one: varint | state: varint)* |
 
 The state is 0 if nothing is known, 1 if the offset is awaited, and otherwise the leader epoch + 2.
+
+In a compacted topic, both forms end with ``~`` and the time at which the reader began, in hexadecimal milliseconds. It
+shows whether the reader can have seen values whose tombstones have since been removed.
 """
 
 import base64
@@ -31,6 +34,7 @@ CHECK_BYTES = 4
 VARINT_BYTES_MAX = 9
 _ONE = re.compile(r"([0-9]{1,9}):(-1|[0-9]{1,19})(?::([0-9a-f]{8})(?:\.([0-9]{1,10}))?)?")
 _MANY = re.compile(r"~\.([A-Za-z0-9_-]{1,8000})")
+_TIMED = re.compile(r"(.+)~([0-9a-f]{1,12})")
 _LINE_START = f"id: {MARK}".encode()
 _URL_SAFE = bytes.maketrans(b"+/", b"-_")
 _DIGITS = base64.urlsafe_b64encode(b"".join((number << 18).to_bytes(3) for number in range(64)))[::4]
@@ -69,12 +73,28 @@ def id_of_positions(topic_id: str, positions: Mapping[int, EventPosition]) -> st
     return MARK + _text(b"".join(_fields(topic_id, positions))).decode()
 
 
-def id_to_follow(topic_id: str, offsets: Mapping[int, int], only: int | None) -> str | None:
+def id_to_follow(
+    topic_id: str, offsets: Mapping[int, int], only: int | None, since_ms: int | None = None
+) -> str | None:
     """Return the id after which a stream sends the records from these offsets on, or None if it would be too long."""
     positions = {number: EventPosition(offset, waits=True) for number, offset in offsets.items()}
     if only is not None:
-        return id_of_partition(topic_id, only, positions[only])
-    return id_of_positions(topic_id, positions) if len(positions) <= PARTITIONS_MAX else None
+        return id_of_partition(topic_id, only, positions[only]) + _time_suffix(since_ms)
+    return id_of_positions(topic_id, positions) + _time_suffix(since_ms) if len(positions) <= PARTITIONS_MAX else None
+
+
+def _time_suffix(since_ms: int | None) -> str:
+    return "" if since_ms is None else f"~{since_ms:x}"
+
+
+def split_time(text: str) -> tuple[str, int | None]:
+    """Return an event id without the time at which its reader began, and that time if the id has one."""
+    return (found[1], int(found[2], 16)) if (found := _TIMED.fullmatch(text)) else (text, None)
+
+
+def is_handwritten(text: str) -> bool:
+    """Return whether an event id is only ``PARTITION:OFFSET``, which no node sends."""
+    return (found := _ONE.fullmatch(text)) is not None and found[3] is None
 
 
 def _fields(topic_id: str, positions: Mapping[int, EventPosition]) -> list[bytes]:
@@ -107,8 +127,11 @@ class StreamPositions:
     The whole line is encoded again only when a varint changes its length.
     """
 
-    def __init__(self, topic_id: str, positions: Mapping[int, EventPosition], only: int | None) -> None:
+    def __init__(
+        self, topic_id: str, positions: Mapping[int, EventPosition], only: int | None, since_ms: int | None = None
+    ) -> None:
         self.positions = dict(positions)
+        self._line_end = f"{_time_suffix(since_ms)}\n".encode()
         self.line = bytearray()
         self._topic_id = topic_id
         self._only = only
@@ -119,11 +142,12 @@ class StreamPositions:
 
     def _encode(self) -> None:
         if self._only is not None:
-            self.line[:] = f"id: {id_of_partition(self._topic_id, self._only, self.positions[self._only])}\n".encode()
+            identity = id_of_partition(self._topic_id, self._only, self.positions[self._only])
+            self.line[:] = f"id: {identity}".encode() + self._line_end
         elif self._has_ids:
             fields = _fields(self._topic_id, self.positions)
             self._packed[:], self._starts = b"".join(fields), list(accumulate(map(len, fields)))
-            self.line[:] = _LINE_START + _text(self._packed) + b"\n"
+            self.line[:] = _LINE_START + _text(self._packed) + self._line_end
 
     def move(self, number: int, position: EventPosition) -> None:
         self.positions[number] = position

@@ -21,6 +21,7 @@ from aiohttp import web
 from aiohttp.http import StreamWriter
 
 from ottla.client.cluster.streamed_responses import drain_while_read, write_while_read
+from ottla.client.consume.missed_tombstones import TombstonesMissed
 from ottla.client.consume.ranges import PartitionTruncated, Stretch, Trail
 from ottla.client.consumer import LogTruncated
 from ottla.client.errors import OttlaError
@@ -30,13 +31,13 @@ from ottla.log.model import LeaderEpoch
 
 from .authentication import current_caller, when_revoked
 from .event_format import HEADERS, LAST_EVENT_ID, RETRY_MS, event, follower_admission
-from .event_ids import EventPosition, StreamPositions, positions_of
+from .event_ids import EventPosition, StreamPositions, is_handwritten, positions_of, split_time
 from .event_tails import CHUNK_RECORDS, Chunk, Tail, Tails, chunk_of
 from .local_logs import learn_new_partitions
 from .memory import FREE_BYTES, STREAM_FETCH_BYTES, DecodedBatches, request_memory
 from .middleware import count_errors, may_send
 from .read_options import LastRecords
-from .record_reads import FETCHED_BYTES, SMALL_READ_BYTES, TopicRead, gap_of, size_of
+from .record_reads import FETCHED_BYTES, MISSED, SMALL_READ_BYTES, TopicRead, gap_of, size_of
 from .traffic import note_read_bytes
 
 log = structlog.get_logger(__name__)
@@ -100,7 +101,7 @@ class EventResponse:
             self._request.transport.abort()
 
     def _last_event(self, error: OttlaError) -> bytes:
-        if isinstance(error, LogTruncated):  # with the id from which a reconnect continues
+        if isinstance(error, LogTruncated | TombstonesMissed):  # with the id from which a reconnect continues
             return self._id_line() + event(
                 "error", {"code": error.code, "detail": error.args[0], **info_fields(error.info)}
             )
@@ -130,7 +131,7 @@ class EventStream(EventResponse):
         self._batches = batches
         self._tails = tails
         self._ids: StreamPositions
-        self._trail = Trail({})
+        self._trail: Trail
         self._ends: dict[int, int] = {}  # of the partitions, at the last lookup
         self._left = read.options.limit  # records until the limit
         self._block = bytearray()
@@ -158,7 +159,8 @@ class EventStream(EventResponse):
 
     async def _find_start(self) -> None:
         read, reader, only = self._read, self._read.reader, self._read.options.partition
-        seen = self._request.headers.get(LAST_EVENT_ID) or read.options.after
+        seen, stored_ms = split_time(self._request.headers.get(LAST_EVENT_ID) or read.options.after or "")
+        since_ms = read.began_ms(stored_ms, is_new=not seen or is_handwritten(seen))
         resumed = positions_of(seen, reader.topic_id, only, reader.partition_count) if seen else {}
         extents = await reader.extents(read.partitions)
         if isinstance(read.options.start, LastRecords) and not resumed:
@@ -167,7 +169,7 @@ class EventStream(EventResponse):
         else:
             starts = await read.starts(extents, resumed)
         self._ends = {number: offsets.stop for number, offsets in extents.items()}
-        self._ids = StreamPositions(reader.topic_id, starts, only)
+        self._ids, self._trail = StreamPositions(reader.topic_id, starts, only, since_ms), Trail({}, since_ms)
 
     def _id_line(self) -> bytes:
         return bytes(self._ids.line)
@@ -181,6 +183,12 @@ class EventStream(EventResponse):
             end = min(truncated.offset, (await self._read.reader.extents([number]))[number].stop)
             self._ids.move(number, EventPosition(end))
             raise LogTruncated(f"{truncated.args[0]} The id of this event continues at offset {end}.", end) from None
+        except TombstonesMissed:
+            read = self._read
+            now_ms = read.began_ms(None, is_new=True)
+            self._ids = StreamPositions(read.reader.topic_id, self._ids.positions, read.options.partition, now_ms)
+            remedy = "Discard its data, and connect without an id. The id of this event continues without them."
+            raise TombstonesMissed(f"{MISSED} {remedy}") from None
         finally:
             keeping.cancel()
             if self._draining is not None:

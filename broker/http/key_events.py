@@ -13,6 +13,7 @@ import msgspec
 from aiohttp import web
 
 from ottla.client.client import Client
+from ottla.client.consume.missed_tombstones import TombstonesMissed
 from ottla.client.consume.reader import Decoding
 from ottla.client.consumer import LogTruncated
 from ottla.client.errors import OttlaError
@@ -22,8 +23,9 @@ from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import KeyLookup
 
 from .event_format import LAST_EVENT_ID, data_line, follower_admission
-from .event_ids import EventPosition, id_of_partition, positions_of
+from .event_ids import EventPosition, id_of_partition, positions_of, split_time
 from .events import EventResponse
+from .local_logs import reports_missed_tombstones
 from .memory import request_memory
 from .read_options import OFFSET_MAX
 from .record_json import DataType, show_record
@@ -65,6 +67,7 @@ class KeyStream(EventResponse):
         self._partition = 0
         self._position = EventPosition(0)
         self._left: int | None = None  # records until the limit
+        self._may_have_missed = False  # it resumes after a record of a compacted topic, and has read no page yet
 
     async def run(self, start: int, limit: int | None, turns: Turns) -> web.StreamResponse:
         """Send events until the reader disconnects or has ``limit`` records. Raises OttlaError before the first one."""
@@ -72,8 +75,9 @@ class KeyStream(EventResponse):
         assert topic.topic_id is not None
         self._topic_id, self._partition = topic.topic_id, key_partition(self._key, len(topic.partitions))
         self._position, self._left = EventPosition(start), limit
-        if seen := self._request.headers.get(LAST_EVENT_ID):
+        if seen := split_time(self._request.headers.get(LAST_EVENT_ID, ""))[0]:
             self._position = positions_of(seen, self._topic_id, self._partition, len(topic.partitions))[self._partition]
+            self._may_have_missed = self._position.epoch is not None and reports_missed_tombstones(self._topic)
         reads = turns.setdefault((self._topic_id, self._partition), asyncio.Semaphore(READS_MAX))
         await self._check()
         follower_admission.get()(self._request)
@@ -129,6 +133,9 @@ class KeyStream(EventResponse):
             self._position = EventPosition(end)
             stale = f"the position {start} in {self._topic}-{self._partition} is stale: the log was truncated."
             raise LogTruncated(f"{stale} The id of this event continues at offset {end}.", end)
+        if self._may_have_missed and not records:
+            await self._require_a_record()
+        self._may_have_missed = False
         request_memory().grow(3 * sum(len(record.value or b"") for record in records))  # also as text and as events
         events = bytearray()
         for record, stored in zip(records, result.records, strict=True):
@@ -139,6 +146,17 @@ class KeyStream(EventResponse):
         self._left = None if self._left is None else self._left - len(records)
         note_read(self._topic, records)
         return _Page(bytes(events), result.offset is not None, result.is_pending)
+
+    async def _require_a_record(self) -> None:
+        """Raise TombstonesMissed if the key has no record any more, although the reader has seen one."""
+        lookup = KeyLookup(self._partition, self._key, 0)
+        calls = self._client.key_calls
+        _, first = await calls.next_page(self._topic, self._topic_id, lookup, self._decoding, READ_TIMEOUT_S)
+        if not first.records and first.offset is None:
+            self._position = EventPosition(self._position.offset)
+            raise TombstonesMissed(
+                "the key was deleted, and has no record any more. The id of this event continues with its next record."
+            )
 
     def _id_line(self) -> bytes:
         return f"id: {id_of_partition(self._topic_id, self._partition, self._position)}\n".encode()

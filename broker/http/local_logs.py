@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING
 from ottla.log.environment.file_region import FileRegion
 from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.offsets import ListOffsetsRequest, OffsetQuery, OffsetResult
+from ottla.raft.metadata.feature_levels import TOMBSTONE_HOLDS_LEVEL, level_to_use
 
 from ..api.dispatch import Api
 from ..api.list_offsets import list_offsets
+from ..replication.log_configs import log_config
 from ..security.access import Caller
 
 if TYPE_CHECKING:
@@ -37,6 +39,16 @@ def partition_count(topic: str) -> int:
     """Return how many partitions this node knows a topic to have, or 0 outside of a request."""
     found = None if (serving := _serving.get()) is None else serving[0].manager.image.topics.get(topic)
     return 0 if found is None else len(found.partitions)
+
+
+def reports_missed_tombstones(topic: str) -> bool:
+    """Return whether a topic is compacted, and all nodes accept event ids with the time at which their reader began."""
+    if (serving := _serving.get()) is None:
+        return False
+    manager = serving[0].manager
+    if level_to_use(image := manager.image) < TOMBSTONE_HOLDS_LEVEL or (found := image.topics.get(topic)) is None:
+        return False
+    return log_config(image, found, manager.local).compacts
 
 
 async def learn_new_partitions(client: "Client", topic: str) -> None:

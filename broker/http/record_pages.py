@@ -12,13 +12,14 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from ottla.client.consume.missed_tombstones import TombstonesMissed
 from ottla.client.errors import OttlaError
 from ottla.client.records import ConsumerRecord
 from ottla.protocol.offsets import AT_TIME, LATEST
 
 from .event_ids import id_to_follow
 from .read_options import FIRST_PAGE, OFFSET_MAX, LastRecords, ReadOptions, StartTimestamp
-from .record_reads import Gap, TopicRead, gap_of
+from .record_reads import MISSED, Gap, TopicRead, gap_of
 
 # --- Cursors ----------------------------------------------------------------------------------------------------------
 
@@ -39,6 +40,7 @@ class _Cursor(msgspec.Struct, array_like=True):
     timestamp_ms: _Bounded | None = None
     offset: _Bounded | None = None
     steps: list[_Bounded] = []
+    since_ms: _Bounded | None = None  # see ``TopicRead.began_ms``
 
     def offsets(self) -> dict[int, int]:
         return {number: each - 1 for number, each in enumerate(accumulate(self.steps)) if each > 0}
@@ -97,13 +99,20 @@ async def read_page(read: TopicRead, limit: int) -> Page:
     read.reader.timeout_s = LEADER_S
     ranges = await _ranges(read, cursor, failures)
     read.reader.timeout_s = REQUEST_TIMEOUT_S
-    records, rest = await (read.newest if cursor.is_backward else read.oldest)(ranges, limit)
+    if cursor.is_backward:  # a tombstone outlasts the older values of its key, so this reader gets none of them
+        records, rest = await read.newest(ranges, limit)
+    else:
+        cursor.since_ms = read.began_ms(cursor.since_ms, is_new=not cursor.steps)
+        try:
+            records, rest = await read.oldest(ranges, limit, cursor.since_ms)
+        except TombstonesMissed:
+            raise TombstonesMissed(MISSED, hint=f"Discard its data, and begin again with page={FIRST_PAGE}.") from None
     offsets = cursor.offsets() | {number: it.stop if cursor.is_backward else it.start for number, it in rest.items()}
     following = cursor.text(offsets, read.reader.partition_count) if failures or any(rest.values()) else None
     live = None
     if not failures and not (cursor.is_backward and cursor.steps):
         ends = {number: it.stop for number, it in ranges.items()} if cursor.is_backward else offsets
-        live = id_to_follow(read.reader.topic_id, ends, read.options.partition)
+        live = id_to_follow(read.reader.topic_id, ends, read.options.partition, cursor.since_ms)
     unavailable = {number: str(failures[number].args[0]) for number in sorted(failures)}
     return Page(records, following, unavailable, read.gaps, live)
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from ottla.client.client import Client
 from ottla.client.cluster.grants import advising_grants, to_consume
 from ottla.client.consume.last_records import in_time_order
-from ottla.client.consume.ranges import RangeReader, Stretch
+from ottla.client.consume.ranges import RangeReader, Stretch, Trail
 from ottla.client.consume.reader import Decoding, decoded
 from ottla.client.records import ConsumerRecord
 from ottla.client.schemas.labelled import Labelled
@@ -24,7 +24,7 @@ from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.offsets import AT_TIME, LATEST
 
 from .event_ids import EventPosition
-from .local_logs import local_logs
+from .local_logs import local_logs, reports_missed_tombstones
 from .memory import DecodedBatches, request_memory
 from .read_options import ISOLATIONS, LastRecords, ReadOptions, StartTimestamp
 from .record_encoding import formats_of
@@ -39,6 +39,7 @@ RECORD_OBJECT_BYTES = 300
 HEADER_OBJECT_BYTES = 100
 SHOWN_AT_ONCE = 500
 WINDOW_MIN, WINDOW_GROWTH = 4, 4
+MISSED = "compaction has removed tombstones that this reader had not read, so it may still have deleted keys."
 
 Gap = dict[str, int]
 """The offsets of a partition that were deleted before they were read, as the event ``gap`` shows them."""
@@ -109,6 +110,16 @@ class TopicRead:
 
     # --- Start positions ----------------------------------------------------------------------------------------------
 
+    def began_ms(self, stored_ms: int | None, *, is_new: bool) -> int | None:
+        """Return since when a reader has been reading, or None if the topic has no tombstones that it could miss.
+
+        ``stored_ms`` is the time in its event id or cursor. One without a time is from an earlier release, or from
+        before the topic was compacted, so its reader may have seen any record.
+        """
+        if stored_ms is not None or not reports_missed_tombstones(self.topic.name):
+            return stored_ms
+        return self.client.cluster.time.now_ms() if is_new else 0
+
     async def starts(
         self, extents: Mapping[int, range], resumed: Mapping[int, EventPosition] = {}
     ) -> dict[int, EventPosition]:
@@ -154,11 +165,12 @@ class TopicRead:
         starts = await self.starts(extents)
         return (await self.oldest({it: range(starts[it].offset, extents[it].stop) for it in extents}, limit)).records
 
-    async def oldest(self, ranges: Mapping[int, range], limit: int) -> Merged:
-        """Return the oldest ``limit`` records at these offsets, the oldest first."""
+    async def oldest(self, ranges: Mapping[int, range], limit: int, since_ms: int | None = None) -> Merged:
+        """Return the oldest ``limit`` records at these offsets, the oldest first. See ``began_ms``."""
+        trail = None if since_ms is None else Trail({}, since_ms)
         choice, wanted, rest = _Choice(limit, is_backward=False), dict(ranges), dict(ranges)
         times: dict[int, int] = {}
-        async with aclosing(self.reader.read(wanted, limit)) as stretches:
+        async with aclosing(self.reader.read(wanted, limit, trail=trail)) as stretches:
             async for stretch in stretches:
                 number = stretch.partition
                 rest[number] = range(stretch.stop, ranges[number].stop)

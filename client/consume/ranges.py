@@ -420,17 +420,21 @@ _NOTHING = Stretch(0, 0, 0, DecodedColumns())
 class Trail:
     """What a reader that follows a topic has seen, so that it notices a truncation and missed tombstones.
 
-    ``epochs`` has the leader epoch of the record before each partition's position.
+    ``epochs`` has the leader epoch of the record before each partition's position. ``since_ms`` is when the reader
+    began, if that was before this trail.
     """
 
-    def __init__(self, epochs: dict[int, LeaderEpoch | None]) -> None:
+    def __init__(self, epochs: dict[int, LeaderEpoch | None], since_ms: int | None = None) -> None:
         self.epochs = epochs
+        self._since_ms = since_ms
         self._tombstones: dict[int, TombstoneCheck] = {}
 
     def check_tombstones(self, key: TopicPartition, offset: int, result: FetchResult, now_ms: int) -> None:
         """Raise TombstonesMissed if compaction has removed tombstones that a reader at ``offset`` needed."""
-        if (check := self._tombstones.get(key.partition)) is None or offset <= (result.log_start_offset or 0):
+        if (check := self._tombstones.get(key.partition)) is None:
             check = self._tombstones[key.partition] = TombstoneCheck()
+            check.restart(self._since_ms)
+        if check.since_ms is None or offset <= (result.log_start_offset or 0):
             check.restart(now_ms)
         elif result.tombstones is not None and check.has_missed(offset, result.tombstones):
             raise tombstones_missed(key, offset, result.tombstones)
