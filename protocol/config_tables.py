@@ -395,7 +395,16 @@ class _ClusterName(ConfigRule):
         return None if len(value) <= 64 and value.isprintable() else "is a line of up to 64 characters"
 
 
-FLUSH, CLUSTER_NAME = "flush", "cluster.name"
+class _UserNames(ConfigRule):
+    """A list of the names of users, which are percent-encoded because they may have commas."""
+
+    __slots__ = ()
+
+    def validation_error(self, value: str) -> str | None:
+        return None
+
+
+FLUSH, CLUSTER_NAME, RESERVED_USERS = "flush", "cluster.name", "users.reserved.names"
 _LEVEL_7 = _LEVEL_6.extended(
     topic={
         # No decision reads this default, so a node applies it at every level.
@@ -404,11 +413,14 @@ _LEVEL_7 = _LEVEL_6.extended(
         OWNER: _TopicOwner("string", USER, description="the program that has created the topic for its own use"),
         # name: rule
     },
-    broker={CLUSTER_NAME: _ClusterName("string", "", description="the name that the console and the alerts show")},
+    broker={
+        CLUSTER_NAME: _ClusterName("string", "", description="the name that the console and the alerts show"),
+        RESERVED_USERS: _UserNames("list", "", description="names that no new user gets while they have permissions"),
+    },
     defaults={
         # name of the default for all topics: name of the topic config
     },
-    cluster_only=(CLUSTER_NAME,),
+    cluster_only=(CLUSTER_NAME, RESERVED_USERS),
     removed=(TLS_CLIENT_AUTH_HTTP,),
 )
 

@@ -6,7 +6,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, PartitionEpoch, TopicId, TopicIdPartition
-from ottla.protocol.config_tables import AUTO_BALANCE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION, without_upgrade_exceptions
+from ottla.protocol.config_tables import (
+    AUTO_BALANCE,
+    RESERVED_USERS,
+    TLS_CLIENT_AUTH_HTTP,
+    TRASH_RETENTION,
+    without_upgrade_exceptions,
+)
 
 from .commands import (
     AssignNodeId,
@@ -47,12 +53,13 @@ from .events import (
     PartitionChanged,
     SuccessorJoined,
 )
-from .feature_levels import SAFE_DEFAULTS_LEVEL
+from .feature_levels import REVOCATION_LEVEL, SAFE_DEFAULTS_LEVEL
 from .image import ALL_BROKERS, Broker, MetadataImage, Partition, Rules, Topic
 from .legacy import AUTO_BALANCE_LEVEL, HTTP_CERTIFICATES_LEVEL, TRASH_LEVEL, EarlyRegistration
 from .placement import colocation_error
 from .replica_ranges import in_ranges
 from .results import Done, NodeIdAssigned, Registered
+from .security.decisions import names_to_reserve
 
 MAX_BROKERS = 1000
 DECOMMISSIONED = "the node of this data directory was decommissioned; start it with an empty directory"
@@ -384,6 +391,8 @@ def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
     configs = {**before, **off}
     if image.open_level < SAFE_DEFAULTS_LEVEL <= body.level:
         configs = without_upgrade_exceptions(configs)
+    if image.open_level < REVOCATION_LEVEL <= body.level and (names := names_to_reserve(image.security)):
+        configs[RESERVED_USERS] = names
     if off or configs != before:
         events.append(ConfigsChanged(None, ALL_BROKERS, configs))
     return Decision(events, Done())

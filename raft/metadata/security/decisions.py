@@ -7,14 +7,20 @@ ASCII escapes, because Python releases differ in which other characters they esc
 import re
 from collections.abc import Collection, Mapping
 from itertools import islice
+from urllib.parse import quote, unquote
 
 from msgspec.structs import replace
 
+from ottla.protocol.config_rules import elements
+from ottla.protocol.config_tables import RESERVED_USERS
+
 from ..decision import Decision, DecisionContext, refuse
 from ..image import (
+    ALL_BROKERS,
     QUOTAS_MAX,
     AclEntry,
     Credential,
+    MetadataImage,
     OldPassword,
     QuotaEntity,
     Security,
@@ -170,9 +176,11 @@ def alter_users(context: DecisionContext, body: AlterUsers, now_ms: int) -> Deci
     changed: dict[str, User | None] = {}
     failed: list[UserRefusal] = []
     reset: set[str] = set()
+    reserved = _reserved(context.image)
     for change in body.changes:
         try:
             user = _altered(before := users.get(change.name), change, context.index, len(users))
+            _refuse_reserved(change, reserved)
             if isinstance(change, UserChange2):
                 _keep_super_user(users, change.name, user)
                 # The index alone could be that of a user who was copied from another cluster.
@@ -197,6 +205,38 @@ def alter_users(context: DecisionContext, body: AlterUsers, now_ms: int) -> Deci
     if isinstance(body, AlterUsers2):
         return Decision([*events, *_without_grants(context, removed)], UsersAltered(tuple(failed)))
     return Decision(events, UsersAltered(tuple(failed)))
+
+
+def names_to_reserve(security: Security) -> str:
+    """Return the value of RESERVED_USERS for a cluster that is being upgraded.
+
+    Earlier releases kept the permissions of removed users. They cannot be deleted, because an identity provider or
+    another CA may issue logins with these names. Later, they would look like permissions that were granted in advance.
+    """
+    return ",".join(quote(name, safe="@") for name in sorted(_permitted_without_user(security)))
+
+
+def _permitted_without_user(security: Security) -> set[str]:
+    principals = {each.principal for each in security.acls if each.permission == "allow"}
+    names = {each.removeprefix("User:") for each in principals if each.startswith("User:")}
+    return names - security.users.keys() - RESERVED_NAMES
+
+
+def _reserved(image: MetadataImage) -> set[str]:
+    """Return the reserved names that still have permissions, and no user."""
+    listed = elements(image.broker_configs.get(ALL_BROKERS, {}).get(RESERVED_USERS, ""))
+    return _permitted_without_user(image.security).intersection(map(unquote, listed)) if listed else set()
+
+
+def _refuse_reserved(change: UserChange, reserved: Collection[str]) -> None:
+    is_copied = isinstance(change, UserChange2) and change.user_id is not None  # with the permissions of its source
+    if change.name in reserved and not is_copied:
+        raise _Illegal(
+            "POLICY_VIOLATION",
+            f"the name {change.name!a} has permissions from before an upgrade, perhaps those of a removed user. First "
+            f"run: ottla acl revoke {change.name!a}. If the new user should have them, remove the name from the "
+            f"cluster's setting {RESERVED_USERS} instead",
+        )
 
 
 def _altered(user: User | None, change: UserChange, index: int, count: int) -> User | None:

@@ -11,7 +11,16 @@ from msgspec.structs import replace
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.consensus.wal_format import Append, encode_file_header, encode_record
-from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, Body, Command, Requester, encode_command
+from ottla.raft.metadata.commands import (
+    MAX_COMMAND_BYTES,
+    AlterConfigs,
+    Body,
+    Command,
+    ConfigChange,
+    OpenLevel,
+    Requester,
+    encode_command,
+)
 from ottla.raft.metadata.image import (
     HOST_MAX,
     PRINCIPAL_MAX,
@@ -170,12 +179,43 @@ def test_users_have_versions_that_never_repeat() -> None:
     assert versions == sorted(set(versions))
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="they look like permissions that were granted in advance")
-def test_a_later_user_does_not_get_the_permissions_that_an_earlier_release_has_left() -> None:
-    machine, left = Machine(), AclEntry("topic", "pay", "literal", "User:x", "*", "read", "allow")
-    machine.machine = MetadataStateMachine(replace(empty_image("c", 7), security=Security(acls=frozenset({left}))))
-    machine(AlterUsers2((UserChange2("x", known=False, credentials=(CREDENTIAL,)),)))
-    assert (list(machine.security.users), machine.security.acls) == (["x"], frozenset())
+def upgraded_with_permissions_of(name: str) -> Machine:
+    """Return a machine that has opened level 7 while ``name`` had a permission, but no user."""
+    machine, left = Machine(), AclEntry("topic", "pay", "literal", f"User:{name}", "*", "read", "allow")
+    image = replace(empty_image("c", 7), open_level=6, security=Security(acls=frozenset({left})))
+    machine.machine = MetadataStateMachine(image)
+    assert machine(OpenLevel(7)) == Done()
+    return machine
+
+
+def refusals_to_add(machine: Machine, name: str, user_id: int | None = None) -> list[str]:
+    result = machine(AlterUsers2((UserChange2(name, credentials=(CREDENTIAL,), user_id=user_id),)))
+    assert isinstance(result, UsersAltered)
+    return [each.code for each in result.failed]
+
+
+@pytest.mark.parametrize("name", ["x", "CN=x, O=100%"])
+def test_a_later_user_does_not_get_the_permissions_that_an_earlier_release_has_left(name: str) -> None:
+    machine = upgraded_with_permissions_of(name)
+    assert refusals_to_add(machine, name) == ["POLICY_VIOLATION"]
+    machine(AlterUsers((UserChange(name, credentials=(CREDENTIAL,)),)))  # from a node that is behind
+    assert not machine.security.users
+    machine(DeleteAcls((AclFilter(principal=f"User:{name}"),)))
+    assert refusals_to_add(machine, name) == []
+
+
+def test_permissions_may_be_granted_in_advance_after_an_upgrade() -> None:
+    machine = upgraded_with_permissions_of("x")
+    machine(CreateAcls((AclEntry("topic", "pay", "literal", "User:y", "*", "read", "allow"),)))
+    assert refusals_to_add(machine, "y") == []
+
+
+def test_left_permissions_go_to_a_mirrored_user_or_to_one_whom_an_operator_has_chosen() -> None:
+    assert refusals_to_add(upgraded_with_permissions_of("x"), "x", user_id=0) == []
+    machine = upgraded_with_permissions_of("x")
+    change = ConfigChange("users.reserved.names", "subtract", "x")
+    assert machine(AlterConfigs(None, "", (change,), level=7)) == Done()
+    assert refusals_to_add(machine, "x") == []
 
 
 def test_a_repeated_change_is_made_once() -> None:
