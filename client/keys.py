@@ -41,6 +41,7 @@ from ottla.protocol.message import PIECE
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.schemas import PREFIX_SIZE
 
 from .capture.table_headers import ENVELOPE_TRUNCATE_KEY, TRUNCATE_KEY, TableHeader, table_of
 from .cluster.connection import ConnectionLost
@@ -84,7 +85,8 @@ NO_CONDITIONS = "after is not for transactions: other records of the key could b
 class ConditionalBatch(NamedTuple):
     """Records to append only if their key's newest record has the offset ``after``. None requires a new key.
 
-    ``topic_id`` is the topic in which ``after`` was read, if the caller knows it. ``size`` is in bytes.
+    ``topic_id`` is the topic in which ``after`` was read, if the caller knows it. ``size`` is in bytes. ``prefixes``
+    are the first bytes of the keys and values, which may be schema ids.
     """
 
     topic: str
@@ -93,6 +95,7 @@ class ConditionalBatch(NamedTuple):
     size: int
     after: int | None
     topic_id: TopicId | None = None
+    prefixes: frozenset[bytes] = frozenset()
 
 
 async def conditional_batch(
@@ -103,6 +106,7 @@ async def conditional_batch(
         hint = "Give the offset of the key's newest record, or ottla.NEW if it must have none."
         raise ConfigError(f"after is {after!r:.100}.", hint=hint)
     builder, size, targets = BatchBuilder(Compression[compression.upper()]), 0, set()
+    prefixes: set[bytes] = set()
     for topic, value, key, headers, partition, timestamp_ms in records:
         if key is None or partition is not None:
             raise ConfigError("a record with after needs a key, which decides its partition.")
@@ -112,12 +116,14 @@ async def conditional_batch(
         key, value = await _framed(key), await _framed(value)
         builder.append(key, value, header_list(headers), timestamp_ms=now_ms if timestamp_ms is None else timestamp_ms)
         targets.add((topic, key))
+        prefixes.update(content[:PREFIX_SIZE] for content in (key, value) if content)
     if len(targets) != 1:
         raise ConfigError("one condition needs at least one record, and all with the same topic and key.")
     if size > MAX_FRAME_BYTES // 2:
         raise error_for(ErrorCode.MESSAGE_TOO_LARGE, f"the records have {size} bytes, which no request can carry")
     topic, key = targets.pop()
-    return ConditionalBatch(topic, key or b"", builder, size, after if isinstance(after, int) else None)
+    offset = after if isinstance(after, int) else None
+    return ConditionalBatch(topic, key or b"", builder, size, offset, prefixes=frozenset(prefixes))
 
 
 class _Destination(NamedTuple):
@@ -455,8 +461,12 @@ class KeyCalls:
         return Appended(partition, result.offset, result.log_append_time_ms)
 
     async def _attempt(self, write: _Write) -> tuple[int, KeyResult]:
-        name, key, records, _, after, expected_id = write.batch
+        name, key, records, _, after, expected_id, prefixes = write.batch
         topic, topic_id = await self._checked_topic(name, expected_id)
+        await self._cluster.schema_ids.check(name)
+        if (lost := self._cluster.schema_ids.error_for(name, prefixes)) is not None:
+            lost.retriable = False  # the caller must encode the records again
+            raise lost
         if write.session is not None and write.session.moves != self._cluster.succession.moves:
             # The successor cannot recognize a retry, but the condition fails there if it has the records.
             write.may_be_copied |= write.sent_to is not None

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from types import EllipsisType, TracebackType
 from typing import Any, NamedTuple, Self, TypeVar, cast
 
@@ -30,10 +31,17 @@ from .produce.encoding import (
     encode_columns,
 )
 from .produce.failures import FailureReporter
-from .produce.moved_batches import lost_schema
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice, partition_for_key
-from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging, TopicPruner
+from .produce.record_placement import (
+    EncodedRecord,
+    EncodedRecords,
+    Placement,
+    ProducerTopic,
+    Staging,
+    TopicLayout,
+    TopicPruner,
+)
 from .produce.send_spans import columns_span, send_span
 from .produce.sender import Sender
 from .produce.senders import calling_task
@@ -555,7 +563,7 @@ class Producer(SendsColumns[K, V]):
         """The appender's slow path: batch a record, or stage it until its metadata and schema id are known."""
         record = EncodedRecord._make(fields)
         known = self._topics.get(topic) or self._begin_topic(topic)
-        layout = None if known.staged else self._placement.layout(known)
+        layout = self._layout_unless_staged(known)
         if layout is None or type(record.value) is Unframed or type(record.key) is Unframed:
             self._stage(known, record)
             return
@@ -568,6 +576,11 @@ class Producer(SendsColumns[K, V]):
         limit = self._accumulator.batch_bytes(batch.target, layout.max_message_bytes)
         fresh = OpenBatches(known.metadata, layout.targets, layout.max_message_bytes, sender.append)
         self._appender.note_open(topic, fresh, partition, batch, limit)
+
+    def _layout_unless_staged(self, topic: ProducerTopic) -> TopicLayout | None:
+        """Return the topic's layout, or None if its records must be staged, as for the check of their schema ids."""
+        must_wait = topic.staged or self._cluster.schema_ids.is_doubted(topic.name)
+        return None if must_wait else self._placement.layout(topic)
 
     def _stage(self, topic: ProducerTopic, records: EncodedRecord | EncodedRecords) -> None:
         self._appender.forget(topic.name)
@@ -608,7 +621,7 @@ class Producer(SendsColumns[K, V]):
             return future
         known = self._topics.get(columns.topic) or self._begin_topic(columns.topic)
         records = EncodedRecords(columns, SharedResult(future))
-        layout = None if known.staged else self._placement.layout(known)
+        layout = self._layout_unless_staged(known)
         if layout is None or not columns.is_framed:
             self._stage(known, records)
         else:
@@ -751,12 +764,16 @@ class Producer(SendsColumns[K, V]):
         self._progress.note()
 
     async def _fail_lost_schemas(self) -> None:
-        """After a failover, fail the buffered records whose schema id the new primary may give to another schema."""
-        names, accumulator = self._placement.names, self._accumulator
+        """After a failover, fail the buffered records of each topic for which the new primary lacks a schema id."""
+        names, accumulator, schema_ids = self._placement.names, self._accumulator, self._cluster.schema_ids
         for name in sorted({names[each.topic_id] for each in accumulator.unfinished()}):
-            if (
-                error := await lost_schema(self._cluster, self._encoding, name, self._options.delivery_timeout_s)
-            ) is None:
+            try:
+                deadline = Deadline(self._cluster, self._options.delivery_timeout_s)
+                await deadline.with_registry(partial(schema_ids.check, name))
+                error = schema_ids.error_for(name)
+            except OttlaError as failure:
+                error = failure
+            if error is None:
                 continue
             for batch in accumulator.unresolved():
                 if names[batch.target.topic_id] == name and accumulator.give_up(batch):

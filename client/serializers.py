@@ -75,10 +75,6 @@ class ClusterCodec[T]:
     def for_topic(self, topic: str) -> Any:
         """Return the codec that encodes the records of one topic."""
 
-    async def has_lost_id(self, topic: str) -> bool:
-        """Return whether the last failover has changed the schema id of a topic's records. Raises OttlaError."""
-        return False
-
     def has_learnt(self, contents: Iterable[bytes | None], topic: str) -> bool:
         """Return True only if ``learn`` would return True without a request."""
         return False

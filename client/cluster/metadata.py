@@ -50,6 +50,7 @@ from .login import Login
 from .moves import Moved
 from .overrides import refuse_in_test
 from .reachability import Reachability
+from .schema_ids import WrittenSchemaIds
 from .succession import ClusterReplaced as ClusterReplaced, OtherCluster, Succession
 from .topic_cache import Leader as Leader, TopicCache, TopicUser
 
@@ -147,6 +148,9 @@ class Cluster:
         self._is_of_node = dial is not None
         self._streams = ConnectionPool(self.clock, self.rng, self._connected, login, dial, tls, self._servers)
         self.succession = Succession(self, self._servers, self._streams, is_of_node=self._is_of_node)
+        self.schema_ids = WrittenSchemaIds(
+            lambda: self.succession.failovers, lambda name: self.known_topic(name) is not None
+        )
         self._streams.verify = self.succession.verify
         self._from_login: MetadataResponse | None = None  # spares the first request for the brokers
         if login is not None:

@@ -6,20 +6,15 @@ again only if the successor certainly lacks it. Otherwise its outcome is reporte
 
 import logging
 from collections.abc import Mapping
-from functools import partial
 
 from ottla.common.messages import some_of
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.offsets import AT_TIME, OffsetResult
 
-from ..cluster.deadline import Deadline
 from ..cluster.metadata import Cluster
 from ..cluster.moves import Move
 from ..consume.offsets import list_offsets_of
-from ..errors import OttlaError
-from ..serializers import ClusterCodec
 from .appender import PendingBatch
-from .encoding import RecordEncoding
 
 log = logging.getLogger("ottla.client")
 
@@ -50,18 +45,3 @@ async def may_be_copied(cluster: Cluster, move: Move, batch: PendingBatch, ackno
     newest_ms = max(0, *batch.builder.timestamps())
     found = (await list_offsets_of(cluster, [target], AT_TIME, timeout_s=LOOKUP_S, timestamp_ms=newest_ms))[target]
     return not isinstance(found, OffsetResult) or (found.offset is not None and (end is None or found.offset < end))
-
-
-async def lost_schema(
-    cluster: Cluster, encoding: RecordEncoding | None, topic: str, timeout_s: float
-) -> OttlaError | None:
-    """Return the error for a topic's buffered records, unless their schema ids are still valid after a failover."""
-    for codec in () if encoding is None else (encoding.key, encoding.value):
-        if isinstance(codec, ClusterCodec):
-            try:
-                if await Deadline(cluster, timeout_s).with_registry(partial(codec.has_lost_id, topic)):
-                    message = f"the failover has lost the schema id of this record for {topic}, so it was not stored."
-                    return OttlaError(message, code="OTTLA-SCHEMA-NOT-FOUND", hint="Send it again.", retriable=True)
-            except OttlaError as error:
-                return error
-    return None

@@ -2,9 +2,9 @@
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import NamedTuple
 
 from ottla.log.batch.batch_builder import BatchBuilder
@@ -51,6 +51,10 @@ class EncodedRecord(NamedTuple):
         return [self.waiter]
 
     @property
+    def contents(self) -> Iterable[bytes | None]:
+        return self.key, self.value
+
+    @property
     def cost(self) -> int:
         """The approximate memory in bytes."""
         return self.size + RECORD_OVERHEAD_BYTES
@@ -65,6 +69,10 @@ class EncodedRecords(NamedTuple):
     @property
     def waiters(self) -> list[SendWaiter | None]:
         return [*[None] * (len(self.columns.sizes) - 1), self.outcome]
+
+    @property
+    def contents(self) -> Iterable[bytes | None]:
+        return chain(self.columns.keys or (), self.columns.values)
 
     @property
     def cost(self) -> int:
@@ -368,15 +376,24 @@ class Staging:
             raise DeliveryTimeout(message) from None
 
     async def _append_staged(self, topic: ProducerTopic, deadline: Deadline) -> None:
+        schema_ids = self._cluster.schema_ids
         while topic.staged:
             layout = self._placement.layout(topic)
             if layout is None:
                 raise no_topic(topic.name)
-            record = topic.staged[0]
+            record, lost = topic.staged[0], None
             try:
                 if not _is_framed(record):
                     record = await deadline.with_registry(partial(framed, record))
-                if isinstance(record, EncodedRecord):
+                if schema_ids.is_doubted(topic.name):
+                    if not schema_ids.is_checked(topic.name):
+                        await deadline.with_registry(partial(schema_ids.check, topic.name))
+                        continue  # the layout may have changed meanwhile
+                    lost = schema_ids.error_for(topic.name, record.contents)
+                if lost is not None:
+                    self._failures.report(topic.name, record.waiters, lost)
+                    self._progress.note()
+                elif isinstance(record, EncodedRecord):
                     self._placement.append(topic, layout, record)
                 else:
                     self._placement.extend(topic, layout, record)

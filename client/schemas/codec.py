@@ -11,6 +11,7 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal, NamedTuple, TypeVar
 
 from ottla.log.batch.varints import decode_varint
@@ -64,6 +65,14 @@ def is_foreign(versions: Iterable[Mapping[str, Any]], topic: str) -> bool:
     return bool(subjects) and f"{topic}-key" not in subjects and all(it.endswith(("-key", "-value")) for it in subjects)
 
 
+async def _exists(cluster: Cluster, topic: str, schema_id: int) -> bool:
+    try:
+        await ask_registry(cluster, "GET", "schemas", "ids", str(schema_id), query={"topic": topic})
+    except SchemaNotFound:
+        return False
+    return True
+
+
 class SchemaCache:
     """A cache of the registry's schemas. An id is immutable, so each is fetched once. "Not found" is never cached.
 
@@ -92,6 +101,10 @@ class SchemaCache:
     def key_schema(self, topic: str, schema_id: int) -> KnownSchema | None:
         """Return a schema that ``learn_keys`` has found to be one of the topic's keys."""
         return self._known.get(schema_id) if (topic, schema_id) in self._of_keys else None
+
+    def note_written(self, topic: str, schema_id: int) -> None:
+        """Note that records of a topic get this id, so that producers refuse them if a failover loses it."""
+        self._cluster.schema_ids.note(topic, schema_id, partial(_exists, self._cluster, topic, schema_id))
 
     def knows_topic(self, topic: str) -> bool:
         return self._cluster.known_topic(topic) is not None
@@ -332,9 +345,6 @@ class BoundCodec(ClusterCodec[T]):
         self._topics: dict[str, SchemaTopicCodec[T]] = {}
         self._prune_at = UNCHECKED_MIN
 
-    async def has_lost_id(self, topic: str) -> bool:
-        return await self.for_topic(topic).has_lost_id()
-
     def for_topic(self, topic: str) -> "SchemaTopicCodec[T]":
         found = self._topics.get(topic)
         if found is None:
@@ -344,7 +354,7 @@ class BoundCodec(ClusterCodec[T]):
                 }
                 self._prune_at = 2 * len(self._topics) + UNCHECKED_MIN
             found = self._topics[topic] = SchemaTopicCodec(
-                self._registry, self.form, self._subject(topic), self._register
+                self._registry, self.form, topic, self._subject(topic), self._register
             )
         return found
 
@@ -386,27 +396,23 @@ def _copied(value: Any) -> Any:
 class SchemaTopicCodec[T]:
     """Encodes the keys or values of one topic, and prefixes each with the registry's id of its schema."""
 
-    def __init__(self, registry: SchemaCache, form: RecordFormatCodec[T], subject: str, register: bool) -> None:
+    def __init__(
+        self, registry: SchemaCache, form: RecordFormatCodec[T], topic: str, subject: str, register: bool
+    ) -> None:
         self._registry = registry
         self._form = form
+        self._topic = topic
         self._subject = subject
         self._register = register
         self._schema = form.schema
         self._by_newest: Callable[[T], bytes] | None = None  # for a form without a schema, once the id is known
         self._prefix = b""
         self._id_lookup: asyncio.Future[None] | None = None
-        self._former_prefix = b""
 
     def site_changed(self, move: Move | None) -> None:
         """Look the id up again after a failover, which may have lost its registration."""
         if move is not None and not move.is_lossless:
-            self._former_prefix, self._prefix = self._prefix or self._former_prefix, b""
-
-    async def has_lost_id(self) -> bool:
-        """Return whether the last failover has changed the id that earlier records have. Raises OttlaError."""
-        if self._former_prefix:
-            await self._know_id()
-        return self._former_prefix not in (b"", self._prefix)
+            self._prefix = b""
 
     def encode(self, value: T, /) -> bytes:
         """Encode a key or value. Raises TypeError or ValueError.
@@ -464,6 +470,7 @@ class SchemaTopicCodec[T]:
             self._by_newest, self._schema = form.encoder(newest), newest.text
         else:
             schema_id = await self._id_of(form.schema)
+        self._registry.note_written(self._topic, schema_id)
         self._prefix = prefix_of(schema_id)
 
     async def _id_of(self, schema: str) -> int:

@@ -39,11 +39,13 @@ class JsonWriter:
 
 async def newest_writer(cluster: Cluster, topic: str) -> JsonWriter:
     """Return a JsonWriter for the newest schema of a topic's values. Raises SchemaNotFound or another OttlaError."""
-    subject = f"{topic}-value"
+    subject, registry = f"{topic}-value", SchemaCache(cluster)
     try:
-        return JsonWriter(subject, *await SchemaCache(cluster).newest(subject))
+        writer = JsonWriter(subject, *await registry.newest(subject))
     except SchemaNotFound as error:
         raise no_schema(subject, error.number) from error
+    registry.note_written(topic, writer.schema_id)
+    return writer
 
 
 def no_schema(subject: str, number: int = NO_SUBJECT) -> SchemaNotFound:

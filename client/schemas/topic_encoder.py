@@ -134,6 +134,7 @@ class TopicEncoder:
         if len(fitting) == 1:
             [(label, encoded)] = fitting.items()
             self.used[part, label] = None
+            self._labels.schemas.note_written(self._topic, label.id)
             if labels is self._defaults[part] and len(labels) == 1 and self.format.of(part).is_encoded:
                 prefix, write = prefix_of(label.id), self._writer(label)
                 self._usual[part] = lambda data: prefix + write(data)

@@ -20,6 +20,8 @@ from ottla.client import (
 )
 from ottla.client.errors import CommitUnknown, TransactionAborted
 from ottla.client.group.commits import CommitFailed
+from ottla.client.schemas.codec import SchemaCache
+from ottla.client.schemas.from_json import newest_writer
 from ottla.client.tables.scan import find_ranges, read_range
 from tests.helpers.polling import until
 
@@ -201,6 +203,39 @@ async def test_buffered_records_fail_if_a_failover_has_lost_their_schema_id(site
         await kept
     [stored] = (await sites.b.values("t"))[2:]
     assert int.from_bytes(stored[:5]) > 100_000, "the new primary has given the id"
+
+
+@with_a_standby
+async def test_no_record_that_waits_outside_the_buffer_keeps_a_lost_schema_id(sites, client):
+    silence(sites.a, "mirror")
+    async with client.producer(value=Json(Order), buffer_bytes=200, on_error="log") as orders:
+        await orders.send("t", Order(0))
+        offset = (await orders.send("keys", Order(0), b"k", after=NEW)).offset
+        of_thread = orders.encoded("t", Order(1), None, None, None, None)
+        silence(sites.a, "app")
+        sends = [orders.send("t", Order(number)) for number in range(2, 8)]
+        sends.append(orders.send_columns("t", [Order(8)]))
+        sends.append(orders.send("keys", Order(9), b"k", after=offset))
+        outcomes = asyncio.gather(*sends, return_exceptions=True)
+        await fail_over(sites, client)
+        codes = [getattr(each, "code", each) for each in await outcomes]
+        assert codes[1:] == ["OTTLA-SCHEMA-NOT-FOUND"] * 7, "the first one was on its way to the old primary"
+        await orders.send("t", Order(10))
+        with pytest.raises(OttlaError, match="lost the schema id"):
+            await orders.send_encoded(*of_thread)
+    assert [int.from_bytes(each[:5]) > 100_000 for each in (await sites.b.values("t"))[2:]] == [True]
+
+
+@with_a_standby
+async def test_json_that_is_encoded_with_a_lost_schema_is_not_stored(sites, client):
+    silence(sites.a, "mirror")
+    await SchemaCache(client.cluster).id_of("t-value", "JSON", '{"type": "object"}', register=True)
+    writer = await newest_writer(client.cluster, "t")  # as Connect and `ottla produce` encode
+    async with client.producer() as producer:
+        await fail_over(sites, client)
+        with pytest.raises(OttlaError, match="lost the schema id"):
+            await producer.send("t", writer.encode({}))
+        await producer.send("t", b"plain")
 
 
 @with_a_standby
