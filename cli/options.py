@@ -10,13 +10,13 @@ from typing import Annotated
 
 import typer
 
-from ottla.common.command_errors import UsageProblem
+from ottla.common.command_errors import SERVERS_OPTION, UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.units import DURATION, SIZE, amount, plain_setting
 
 from .output import Output
 from .problems import EXIT_FAILED
-from .target import DEFAULT_SERVERS as DEFAULT_SERVERS, SERVERS_OPTION, implicit_servers, name_cluster
+from .target import DEFAULT_SERVERS as DEFAULT_SERVERS, implicit_servers, name_cluster
 
 COMPLETE_VARIABLE = "_OTTLA_COMPLETE"
 """A completion script runs `ottla` with this variable, and typer then prints the candidates."""

@@ -20,8 +20,6 @@ class Target:
 
 
 TARGET: ContextVar[Target | None] = ContextVar("target", default=None)
-SERVERS_OPTION: ContextVar[str] = ContextVar("servers_option", default="")
-"""`` --servers ADDRESSES`` if the command line has that. Without it, a printed command would act on another cluster."""
 
 
 @contextmanager

@@ -2,12 +2,15 @@
 
 import sys
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from typing import Any
 
 from .errors import OttlaError
 from .messages import some_of
 
 SUPER_USER_HINT = "Log in as a super user, or add --secret-file FILE."
+SERVERS_OPTION: ContextVar[str] = ContextVar("servers_option", default="")
+"""`` --servers ADDRESSES`` if the command line has that. Without it, a printed command would act on another cluster."""
 
 
 class NotFound(OttlaError):

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ottla.common.command_errors import NotFound
+from ottla.common.command_errors import SERVERS_OPTION, NotFound
 from ottla.common.messages import eprint
 from ottla.log.model import BrokerId
 
@@ -13,7 +13,6 @@ from ..cluster.start import CONFIG_FILE, read_config
 from ..options import confirm, is_terminal, without_units
 from ..output import Output, show_rows
 from ..sdk import with_client
-from ..target import SERVERS_OPTION
 
 if TYPE_CHECKING:
     from ottla.client.client import Client

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.cluster.grants import Need
-from ottla.common.command_errors import UsageProblem
+from ottla.common.command_errors import SERVERS_OPTION, UsageProblem
 from ottla.common.kafka_streams import is_trimmed_by_reader
 from ottla.common.messages import counted, eprint
 from ottla.protocol.message import INTERNAL_TOPICS
@@ -13,7 +13,6 @@ from ..options import confirm
 from ..output import Output, show_rows
 from ..records.positions import TimestampPosition, parse_position
 from ..sdk import with_client
-from ..target import SERVERS_OPTION
 
 if TYPE_CHECKING:
     from ottla.client.client import Client

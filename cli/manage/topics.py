@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ottla.client.cluster.grants import Need
 from ottla.client.errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound
+from ottla.common.command_errors import SERVERS_OPTION
 from ottla.common.figures import figure_of
 from ottla.common.messages import counted, eprint, show_bytes, show_duration
 from ottla.common.owners import Owner, owner_of
@@ -17,7 +18,6 @@ from ..incomplete import check_partitions
 from ..options import confirm, without_units
 from ..output import Output, figure_cell, show_document, show_rows, show_table, size_cell
 from ..sdk import with_client
-from ..target import SERVERS_OPTION
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row
 
 if TYPE_CHECKING:

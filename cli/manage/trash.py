@@ -10,7 +10,7 @@ from ottla.client.administration.permissions import require_all
 from ottla.client.administration.trash import chosen, list_trash
 from ottla.client.cluster.grants import Need
 from ottla.client.errors import TopicExists
-from ottla.common.command_errors import NotFound, UsageProblem, incomplete
+from ottla.common.command_errors import SERVERS_OPTION, NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, some_of
 from ottla.common.progress import progress
 from ottla.protocol.trash import TrashItem, UndeleteProgress
@@ -18,7 +18,6 @@ from ottla.protocol.trash import TrashItem, UndeleteProgress
 from ..options import confirm
 from ..output import Output, figure_cell, show_rows, size_cell, time_cell
 from ..sdk import with_client
-from ..target import SERVERS_OPTION
 
 if TYPE_CHECKING:
     from ottla.client.client import Client

@@ -11,6 +11,7 @@ from ottla.client.administration.permissions import check_permission
 from ottla.client.administration.requests import change
 from ottla.client.client import Client
 from ottla.client.errors import ConfigError, error_for
+from ottla.common.command_errors import SERVERS_OPTION
 from ottla.common.messages import eprint, some_of
 from ottla.common.owners import DJANGO, recorded_owner
 from ottla.protocol.admin import CreatePartitionsRequest, TopicChanged
@@ -28,7 +29,7 @@ from ottla.protocol.topic_names import topic_name_error
 from ottla.raft.metadata.retention import Retention
 
 from ..options import is_terminal
-from ..target import SERVERS_OPTION, name_cluster
+from ..target import name_cluster
 from .configs import declarable, flattened, read_configs, written
 from .document import Table, Tables
 from .owners import ClusterTopics

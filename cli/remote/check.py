@@ -11,7 +11,6 @@ Objects that await deletion, and uploads of the current leader, are counted as p
 reads the store through the nodes, so it sees what they see. It changes nothing.
 """
 
-import asyncio
 import re
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
@@ -21,15 +20,14 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.backup.contents import BACKUPS, DAMAGED, DATA
-from ottla.backup.nodes import Nodes, ResponseT
-from ottla.backup.remote_parts import READ_BYTES, PartitionParts, UnusablePart
+from ottla.backup.nodes import Nodes
+from ottla.backup.remote_parts import PartitionParts, UnusablePart
+from ottla.backup.store_through_nodes import StoreThroughNodes
 from ottla.client.client import Client
-from ottla.client.errors import OttlaError
-from ottla.common.command_errors import NotFound, incomplete
+from ottla.common.command_errors import SERVERS_OPTION, NotFound, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import Bar, progress
 from ottla.common.tasks import bounded_gather
-from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.deletion_notes import NOTES, StoredNote, has_other_history, marker_of, read_notes
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
@@ -44,19 +42,15 @@ from ottla.log.remote.part import (
 )
 from ottla.log.remote.reader import UNUSABLE_MAX
 from ottla.log.remote_pointer import RemotePart
-from ottla.objects.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
-from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreRequest, StoreListed, StoreRead
-from ottla.protocol.config_tables import FETCH_RATE
+from ottla.objects.store import list_all
 from ottla.raft.metadata.image import MetadataImage
 
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
-from ..target import SERVERS_OPTION
 
 MISSING, IS_DAMAGED, UNUSED = "missing", "damaged", "unused"
 COLUMNS = ("kind", "topic", "partition", "offsets", "object", "problem")
 PARTITIONS_AT_ONCE, PARTS_AT_ONCE = 8, 2
-ATTEMPTS, PAUSE_S = 8, 0.2
 LOST_INDEX = "its index is lost, so even the intact parts with these offsets are unreadable"
 
 
@@ -334,58 +328,3 @@ def show_report(report: StoreReport, output: Output) -> int:
     if report.unchecked:
         raise incomplete(f"{some_of(report.unchecked)} had no leader since the quorum was recovered.")
     return EXIT_FAILED if rows else EXIT_DONE
-
-
-# --- the store, through the nodes -------------------------------------------------------------------------------------
-
-
-class StoreThroughNodes:
-    """A read-only RemoteStore that reads through the nodes, round-robin. Raises ObjectMissing and OttlaError."""
-
-    def __init__(self, nodes: Nodes, image: MetadataImage) -> None:
-        self._nodes = nodes
-        self._turn = 0
-        rates = [int(each[FETCH_RATE]) for each in image.broker_configs.values() if FETCH_RATE in each]
-        self._rate = min(rates, default=float("inf"))
-        self._pending_bytes = self._largest_bytes = 0
-
-    async def read(self, name: str, position: int = 0, size: int | None = None) -> bytes:
-        if size is None:
-            first = await self.read(name, position, READ_BYTES)
-            return first if len(first) < READ_BYTES else first + await self.read(name, position + READ_BYTES)
-        assert size <= READ_BYTES
-        self._pending_bytes += size
-        self._largest_bytes = max(self._largest_bytes, size)
-        try:
-            response, data = await self._ask(ReadStoreRequest(name, position, size), StoreRead)
-        finally:
-            self._pending_bytes -= size
-        if response.is_missing:
-            raise ObjectMissing(f"{name} does not exist")
-        return bytes(data)
-
-    async def list(self, folder: str, after: str = "", limit: int = PAGE) -> Sequence[StoredObject]:
-        response, _ = await self._ask(ListStoreRequest(folder, after, limit), StoreListed)
-        return [StoredObject(*each) for each in response.objects]
-
-    async def create(self, name: str, parts: Sequence[Buffer]) -> None:
-        raise StoreError("a check writes nothing")
-
-    async def delete(self, names: Sequence[str]) -> None:
-        raise StoreError("a check deletes nothing")
-
-    async def _ask(self, request: BackupRequest, kind: type[ResponseT]) -> tuple[ResponseT, memoryview]:
-        first, attempt = self._turn, 0
-        self._turn += 1
-        while True:
-            attempt += 1
-            nodes = self._nodes.all
-            node = nodes[(first + attempt) % len(nodes)]
-            # A node delays a read until its rate covers the pending reads, and the last one that it has answered.
-            throttle_s = (self._pending_bytes + self._largest_bytes) / self._rate
-            try:
-                return await self._nodes.ask(node, request, kind, throttle_s=throttle_s)
-            except OttlaError as error:
-                if not error.retriable or attempt == ATTEMPTS:
-                    raise
-            await asyncio.sleep(PAUSE_S * attempt)

@@ -84,8 +84,10 @@ def _take_over(
 def _deleted(
     secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table
 ) -> None:
+    from ottla.backup.pending_deletions import pending_deletions
+
     from ..sdk import with_client
-    from .deleted import pending_deletions, show_deletions
+    from .deleted import show_deletions
 
     show_deletions(with_client(servers, pending_deletions, secret_file=secret_file), output)
 
@@ -98,8 +100,9 @@ def _undelete(
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
+    from ottla.backup.undelete import undelete
+
     from ..sdk import with_client
-    from .deleted import undelete
 
     with_client(servers, lambda client: undelete(client, topic, name), secret_file=secret_file)
 
@@ -113,8 +116,10 @@ def _purge(
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
+    from ottla.backup.pending_deletions import chosen, pending_deletions, purge
+
     from ..sdk import with_client
-    from .deleted import chosen, pending_deletions, purge, purge_question
+    from .deleted import purge_question
 
     pending = with_client(servers, pending_deletions, secret_file=secret_file)
     wanted = list({each.name: each for topic in topics for each in chosen(pending, topic)}.values())
@@ -128,8 +133,9 @@ def _resume(
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
 ) -> None:
+    from ottla.backup.pending_deletions import resume
+
     from ..sdk import with_client
-    from .deleted import resume
 
     confirm(
         f"Go on with this cluster's records of {some_of(topics)}? Other records that the remote store has for them are "

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.backup.in_store import diverged_topics
+from ottla.backup.pending_deletions import pending_deletions
 from ottla.broker.remote import deletions
-from ottla.cli.remote.deleted import pending_deletions
 from ottla.client import connect
 from ottla.client.reports.mirrors import read_state
 from ottla.mirror.destination import Destination, StateStore

@@ -12,15 +12,16 @@ import pytest
 from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.in_store import diverged_topics, own_location
 from ottla.backup.nodes import Nodes
+from ottla.backup.pending_deletions import chosen, pending_deletions, purge, resume
 from ottla.backup.scheduled import back_up_and_prune
+from ottla.backup.undelete import undelete
 from ottla.broker.diagnosis.remote_store import remote_problems
 from ottla.broker.remote import deletions
 from ottla.broker.remote.claims import CLAIM_S, POLL_S
 from ottla.broker.remote.scheduled_backups import BackupFailed
 from ottla.cli.output import Output
-from ottla.cli.remote import deleted
 from ottla.cli.remote.check import check_store
-from ottla.cli.remote.deleted import pending_deletions, purge, resume, show_deletions, undelete
+from ottla.cli.remote.deleted import show_deletions
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.log.remote.deletion_notes import USED
@@ -134,7 +135,7 @@ def test_an_interrupted_undelete_is_resumed_and_a_new_topic_keeps_its_name(step:
             await undelete(t.client, "t")
         assert "--as" in refused.value.hint
         with monkeypatch.context() as patch, pytest.raises(OttlaError, match="interrupted"):  # noqa: PT012
-            patch.setattr(deleted, step, fail)
+            patch.setattr(f"ottla.backup.undelete.{step}", fail)
             await undelete(t.client, "t", "old")
         await undelete(t.client, "t", "old")
         await asyncio.sleep(GRACE_S + 5)
@@ -298,7 +299,7 @@ def test_a_restore_takes_over_from_an_undeleted_topic_and_a_name_of_two_topics_i
         await fill(t)
         await t.client.admin.delete_topic("t")
         with pytest.raises(OttlaError, match="2 topics had the name t"):
-            deleted.chosen(await pending_deletions(t.client), "t")
+            chosen(await pending_deletions(t.client), "t")
 
     run(story)
 

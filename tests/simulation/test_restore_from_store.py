@@ -21,9 +21,10 @@ from ottla.backup.remote_parts import PartitionParts
 from ottla.backup.restore import RestoreSelection, restore
 from ottla.backup.restored_parts import PartsPlan, latest_parts, plan_parts, take_over
 from ottla.backup.restored_topics import RestoreTarget
+from ottla.backup.store_through_nodes import StoreThroughNodes
+from ottla.backup.undelete import undelete
 from ottla.cli.backup.show import loss_of
-from ottla.cli.remote.check import StoreThroughNodes, check_store
-from ottla.cli.remote.deleted import undelete
+from ottla.cli.remote.check import check_store
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.command_errors import UsageProblem
 from ottla.log.remote import ownership

@@ -21,10 +21,11 @@ import aiohttp
 
 from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.in_store import RetryingStore, choose_location, diverged_topics, own_location
+from ottla.backup.pending_deletions import pending_deletions, purge, resume
 from ottla.backup.restore import RestoreSelection, restore
+from ottla.backup.undelete import undelete
 from ottla.broker import node
 from ottla.broker.remote import manager
-from ottla.cli.remote.deleted import pending_deletions, purge, resume, undelete
 from ottla.client.client import Client, connect
 from ottla.client.errors import TopicExists
 from ottla.common.command_errors import NotFound
