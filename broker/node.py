@@ -18,7 +18,7 @@ from ottla.common.errors import OttlaError
 from ottla.common.randomness import RandomSource, SystemRandomSource, new_id
 from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.environment.storage import Storage
-from ottla.log.errors import CorruptCheckpoint, LogError
+from ottla.log.errors import CorruptCheckpoint, LogError, StorageFull
 from ottla.protocol.addresses import Address
 from ottla.protocol.nodes import TlsDescription
 from ottla.raft.consensus.snapshot import SnapshotDamaged
@@ -65,6 +65,7 @@ from .server.startup import (
     lock_directory,
     make_bootstrap_handler,
     read_secret,
+    wait_for_space,
 )
 from .server.unsafe_recovery import UnsafeRecovery
 from .settings import Settings, is_loopback, option_of
@@ -384,6 +385,9 @@ class Node:
             raise NodeStopped(damage.message, code=damage.code) from damage
         except CorruptCheckpoint as damage:
             raise NodeStopped(f"{damage}.", code="OTTLA-CHECKPOINT-DAMAGED") from damage
+        except StorageFull as error:
+            await wait_for_space(self.settings, self.storage, error)
+            raise RestartRequired("the disk has more free space now", code="OTTLA-LOG-DIRECTORY") from error
         except LogError as error:  # a directory belongs to another node, or none works
             raise NodeStopped(f"{error}.", code="OTTLA-LOG-DIRECTORY") from error
         return components

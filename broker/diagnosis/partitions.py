@@ -20,8 +20,9 @@ _LOGS_LOST = (
     "records that were written before are below its mount point: save them first (see 'One of several disks has "
     "failed' in docs/troubleshooting.md). Restart a node that has an offline replica. A log that was renamed to "
     "TOPIC-N.*-quarantined in log.dirs is replaced by an EMPTY one, whose offsets begin at 0: put it back first (see "
-    "'A log is damaged' there). If a node has logged directory.journal_damaged, its logs lack only their last seconds. "
-    "Then let a replica lead with the records that it has, and lose the rest: ottla partition elect TOPIC --unclean"
+    "'A log is damaged' there). If a node has logged directory.journal_damaged or log.tail_lost, only the last seconds "
+    "are missing. Then let a replica lead with the records that it has, and lose the rest: ottla partition elect "
+    "TOPIC --unclean"
 )
 _NODES_DOWN = (
     "Start the nodes of the replicas, and check their mounts and their network. If these disks are lost for good, give "

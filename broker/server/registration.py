@@ -37,11 +37,18 @@ from ottla.raft.peers.handshake import PeerIdentity
 from ..peers.controller_channel import ControllerUnavailable
 from ..settings import Settings
 from .components import Components
-from .startup import NodeStopped, RunRecord, power_was_lost, read_run_record, was_unclean, write_run_record
+from .startup import (
+    FULL_PAUSE_S,
+    NodeStopped,
+    RunRecord,
+    power_was_lost,
+    read_run_record,
+    was_unclean,
+    write_run_record,
+)
 
 log = structlog.get_logger(__name__)
 
-FULL_PAUSE_S = 1.0
 """Pause between attempts to write while the disk is full."""
 ENVELOPE_BYTES = 1024
 """Room in a command for what surrounds a registration."""
@@ -93,6 +100,11 @@ class RunRegistration:
             if manager.lacks_log_starts:
                 log.error("directory.log_starts_lost", path=str(manager.path))
                 unclean = True  # so its replicas learn from their leaders which records were deleted
+        for name in sorted(logs.lost_tails):
+            hint = "It may lack its last records. If it has no leader now, see: ottla doctor"
+            if logs.lost:
+                hint += f". If it was moved out of {' or '.join(logs.lost)}, move it back, and add that to log.dirs"
+            log.error("log.tail_lost", partition=str(name), hint=hint)
         for manager in logs.returned:
             hint = "records that were written to this path while the disk was not mounted are below its mount point"
             log.warning("directory.returned", path=str(manager.path), hint=hint)
@@ -185,13 +197,14 @@ class RunRegistration:
 
     def _registration(self, port: int, listeners: Iterable[Listener], unclean: bool) -> RegisterBroker:
         components, manager = self._components, self._components.manager
-        offline = manager.out_of_service()[:MAX_DAMAGED]
+        offline, lost_tails = manager.out_of_service()[:MAX_DAMAGED], components.logs.lost_tails
         damaged = {
             *(key for key, error in manager.offline.items() if not isinstance(error, StorageFailed)),
             *(TopicIdPartition(lost.topic_id, lost.topic_partition.partition) for lost in components.logs.quarantined),
             *(TopicIdPartition(each.topic_id, each.partition) for each in manager.incomplete),
             *self._returned_replicas(),
             *(key for key, each in manager.replicas.items() if each.log.directory.parent in self._without_journal),
+            *(key for key, each in manager.replicas.items() if each.name in lost_tails),
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
         # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.

@@ -1,5 +1,6 @@
 """A node's startup steps: read the secret, lock and check the data directory, and find how the last run ended."""
 
+import asyncio
 import errno
 import stat
 from collections.abc import Iterator, Sequence
@@ -13,9 +14,11 @@ from ottla.common.errors import ConfigError, OttlaError
 from ottla.common.randomness import RandomSource
 from ottla.log.directory.manager import release_ballast
 from ottla.log.environment.storage import Storage
+from ottla.log.errors import StorageFull
 from ottla.log.model import BrokerEpoch
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.log.partition.data_directory import NO_SPACE
+from ottla.log.partition.journal import GENERATION_BYTES_MAX
 from ottla.raft.consensus.recovery import DAMAGED, find_damage, set_aside
 from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapResult
 from ottla.raft.membership.identity import IdentityRefused, LockedDirectory, open_directory, read_known_voters
@@ -27,6 +30,7 @@ log = structlog.get_logger(__name__)
 
 SECRET_BYTES_MIN = 16
 VOTERS_TO_SPARE_ONE = 3
+FULL_PAUSE_S = 1.0
 READABLE_HINT = "Hide it from other users: chmod o-r {path}"
 DISK_ERRORS = (*NO_SPACE, errno.EIO, errno.EROFS, errno.EACCES, errno.EPERM)
 
@@ -117,6 +121,27 @@ def free_space(settings: Settings, storage: Storage) -> None:
             log.warning("disk.ballast_released", path=str(path))
     except OSError as error:
         raise disk_refused(path, error) from error
+
+
+async def wait_for_space(settings: Settings, storage: Storage, problem: StorageFull) -> None:
+    """Wait until another replay of the journals may succeed. The ballast file is deleted first."""
+
+    def free_bytes() -> int:
+        total = 0
+        for directory in settings.log_directories:
+            with suppress(OSError):  # the next start reports it
+                total += storage.free_bytes(directory)
+        return total
+
+    path, before = Path(settings.data), free_bytes()
+    log.warning("node.waiting_for_space", path=str(path), problem=str(problem))
+    with suppress(OSError):
+        if release_ballast(storage, path):
+            log.warning("disk.ballast_released", path=str(path))
+    while True:
+        await asyncio.sleep(FULL_PAUSE_S)
+        if free_bytes() > min(before, 2 * GENERATION_BYTES_MAX):
+            return
 
 
 def make_bootstrap_handler(

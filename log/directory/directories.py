@@ -17,6 +17,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,10 +30,12 @@ from ottla.common.tasks import cancel_and_wait
 
 from ..config import LogConfig
 from ..environment.storage import File, Storage
-from ..errors import LogError, StorageFailed
+from ..errors import LogError, StorageFailed, StorageFull
 from ..model import BrokerEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ..partition.checkpoint import write_atomically
 from ..partition.data_directory import NO_SPACE, DataDirectory
+from ..partition.journal import NoSpaceToReplay
+from ..partition.journal_format import stored_writes
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
@@ -147,13 +150,16 @@ class LogDirectories:
         returned: Sequence[LogManager] = (),
         on_probation: Callable[[LogManager], bool] = lambda _: False,
         free_ballast: Callable[[], None] = lambda: None,
+        journaled_in: Callable[[Path], set[bytes] | None] = lambda _: None,
     ) -> None:
         """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost.
 
         ``on_probation`` returns whether a directory has recently replaced another. ``free_ballast`` deletes the
-        placeholder file that reserves space for a full disk.
+        placeholder file that reserves space for a full disk. ``journaled_in`` returns the names of the logs with
+        entries in the journal of a lost directory, or None if that cannot be read.
         """
         assert managers
+        self._journaled_in = journaled_in
         self.on_probation = on_probation
         self.free_ballast = free_ballast
         self._remember = remember
@@ -164,6 +170,7 @@ class LogDirectories:
         self.returned = list(returned)
         self.full: frozenset[LogManager] = frozenset()  # new partitions avoid them; the broker sets this
         self.on_failed: Callable[[LogManager], None] = lambda manager: None
+        self._has_clean_directory = False  # the last run has stopped cleanly in at least one
         self._registered = False  # once true, a partition without a directory is new
         self._lock = threading.Lock()  # several executors open logs
         self._homes: dict[TopicPartition, LogManager] = {}
@@ -196,7 +203,8 @@ class LogDirectories:
         """Open each directory and create those that do not exist. Blocks.
 
         Raises ForeignDirectory, CorruptCheckpoint if the file that records a move between directories is damaged, and
-        StorageFailed if no directory can be opened or such a move cannot be finished.
+        StorageFailed if no directory can be opened or such a move cannot be finished. If free space would let one be
+        opened, it raises StorageFull instead.
         """
         stored = read_known(storage, data)
         known, present = stored.directories, dict[str, str]()
@@ -205,7 +213,7 @@ class LogDirectories:
         managers: list[LogManager] = []
         returned: list[LogManager] = []
         broken: dict[Path, str] = {}
-        recent_budget = RecentBudget()
+        recent_budget, lacks_space = RecentBudget(), False
         for path in paths:
             try:
                 manager = LogManager(
@@ -223,6 +231,7 @@ class LogDirectories:
                 directory_id, was_damaged = claim(storage, path, owner, clock.now_ms())
             except OSError as error:
                 broken[path] = error.strerror or str(error)
+                lacks_space |= isinstance(error, NoSpaceToReplay)
                 continue
             if was_damaged:
                 manager.damaged_files.append(f"{path / META_FILE}: the file is incomplete")
@@ -236,7 +245,8 @@ class LogDirectories:
                 returned.append(manager)
                 manager.was_absent = True
         if not managers:
-            raise StorageFailed("; ".join(f"{path}: {problem}" for path, problem in broken.items()))
+            problems = "; ".join(f"{path}: {problem}" for path, problem in broken.items())
+            raise StorageFull(problems) if lacks_space else StorageFailed(problems)
         unopened = {str(path) for path in broken}
         lost = [path for directory_id, path in known.items() if directory_id not in present and path not in unopened]
         kept = {directory_id: path for directory_id, path in known.items() if path in unopened}
@@ -261,7 +271,8 @@ class LogDirectories:
                 if release_ballast(storage, data):
                     logger.warning("the disk is full, so the ballast file in %s was deleted to remove records", data)
 
-        return cls(managers, broken, lost, remember, moves.unused, returned, lambda m: is_recent(ids[m]), free_ballast)
+        on_probation, journaled_in = lambda m: is_recent(ids[m]), partial(_journaled_in, storage, paths)
+        return cls(managers, broken, lost, remember, moves.unused, returned, on_probation, free_ballast, journaled_in)
 
     @property
     def healthy(self) -> list[LogManager]:
@@ -293,10 +304,24 @@ class LogDirectories:
         """A message for each file that was found damaged when the node started, and that will be rewritten."""
         return [problem for manager in self.managers for problem in manager.damaged_files]
 
+    @property
+    def lost_tails(self) -> set[TopicPartition]:
+        """The open logs that may lack their last acknowledged records, until ``damage_reported``."""
+        return {name for manager in self.managers for name in manager.lost_tails}
+
     def set_power_was_lost(self, lost: bool) -> None:
-        """Record whether the last run's unsynced writes may be lost. Call this before any log is opened."""
+        """Record whether the last run's unsynced writes may be lost. Blocks. Raises OSError.
+
+        Call this after ``read_clean_shutdown``, and before any log is opened. If a directory is gone, an operator may
+        have moved its logs into the others, without the last records in its journal.
+        """
         for manager in self.managers:
             manager.power_was_lost = lost or manager.was_absent
+        for path in self.lost if lost else ():
+            journaled = self._journaled_in(Path(path))
+            if journaled is not None or not self._has_clean_directory:
+                for manager in self.managers:
+                    manager.doubt_unknown_logs(journaled)
 
     # Logs
 
@@ -455,6 +480,7 @@ class LogDirectories:
     def read_clean_shutdown(self) -> BrokerEpoch | None:
         """Return the broker epoch of the last run if it stopped cleanly in all directories, otherwise None."""
         epochs = {manager.read_clean_shutdown() for manager in self.managers}
+        self._has_clean_directory = epochs != {None}
         return epochs.pop() if len(epochs) == 1 and not self.broken and not self.lost else None
 
     def write_clean_shutdown(self, broker_epoch: BrokerEpoch) -> None:
@@ -531,6 +557,13 @@ class LogDirectories:
 
 
 Logs = LogManager | LogDirectories
+
+
+def _journaled_in(storage: Storage, in_use: Sequence[Path], path: Path) -> set[bytes] | None:
+    with suppress(OSError):
+        if path not in in_use and storage.exists(path / META_FILE):
+            return {name for name, writes in stored_writes(storage, path).items() if writes}
+    return None
 
 
 def _has_space(manager: LogManager) -> bool:

@@ -51,7 +51,7 @@ from ..partition.checkpoint import (
     write_clean_shutdown,
     write_partition_metadata,
 )
-from ..partition.damage import restore_topic_id
+from ..partition.damage import LOST_TAIL_FILE, note_lost_tail, restore_topic_id
 from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.durability import FLUSH_MARKER_FILE, FlushMarker
 from ..partition.partition_log import LogConfig, PartitionLog
@@ -154,7 +154,12 @@ class LogManager:
         # Of its journal, so that any log may lack acknowledged records.
         self.has_lost_entries = storage.exists(data_directory / JOURNAL_LOST_FILE)
         self.was_absent = False  # in the last run, which therefore says nothing about its files
-        self.journal.recover(rng, self._note_lost_entries, partial(self._refuse_moved, others))
+        self.lost_tails: set[TopicPartition] = set()  # open logs that may lack acknowledged records, until reported
+        try:
+            self.journal.recover(rng, self._note_lost_entries, partial(self._refuse_moved, others))
+        except OSError, LogError:
+            self.journal.close()
+            raise
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)
         self._flusher = Flusher(
@@ -188,6 +193,15 @@ class LogManager:
                         f"{other / name} was moved there after a crash, but the journal of {self.path} has its last "
                         "records. Move it back, start the node, and then use ottla partition move --dir"
                     )
+
+    def doubt_unknown_logs(self, journaled: Container[bytes] | None) -> None:
+        """Mark the logs that no checkpoint here has, since they may have come from a directory that is gone.
+
+        ``journaled`` names the logs with entries in its journal, if that is known. Blocks. Raises OSError.
+        """
+        for name in sorted(self.on_disk().keys() - self._checkpoints.recovery_points.keys()):
+            if journaled is None or str(name).encode() in journaled:
+                note_lost_tail(self._storage, self.path / str(name))
 
     @property
     def failed(self) -> LogError | None:
@@ -248,6 +262,10 @@ class LogManager:
             log = self._open_as_it_is(directory, topic_partition, topic_id, config)
         if log.cut_bytes:  # after damage, the cut may be below entries
             self._release_synced(topic_partition)
+        if self._storage.exists(directory / LOST_TAIL_FILE):
+            self.lost_tails.add(topic_partition)
+            if self._is_registered:  # a replica that is assigned later is not in sync
+                self._forget_lost_tail(topic_partition)
         self._closed_cleanly.discard(topic_partition)
         log = self._logs.setdefault(topic_partition, log)
         log.note_changed()
@@ -535,7 +553,15 @@ class LogManager:
         if self.has_lost_entries:
             self._storage.remove(self.path / JOURNAL_LOST_FILE)
             self._storage.sync_directory(self.path)
+        for name in sorted(self.lost_tails):
+            self._forget_lost_tail(name)
         self._is_registered = True
+
+    def _forget_lost_tail(self, name: TopicPartition) -> None:
+        if self._storage.exists(path := self.path / str(name) / LOST_TAIL_FILE):
+            self._storage.remove(path)
+            self._storage.sync_directory(path.parent)
+        self.lost_tails.discard(name)
 
     @property
     def lacks_log_starts(self) -> bool:

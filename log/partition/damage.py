@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..batch.batch_format import HEADER_SIZE, MAGIC
+from ..batch.batch_format import CRC_START, HEADER_SIZE, MAGIC
+from ..batch.checksum import crc32c
 from ..batch.records import RecordBatch
 from ..environment.storage import Storage
 from ..errors import CorruptBatch, CorruptLog
@@ -11,6 +12,7 @@ from ..model import Offset, TopicId
 from ..segment.segment import VERIFY_BYTES, Segment
 from ..segment.segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX
 from .checkpoint import METADATA_FILE, write_atomically, write_partition_metadata
+from .journal_format import SECTOR_BYTES
 from .swap import mark_compacted
 
 MAGIC_POSITION = 16
@@ -74,6 +76,45 @@ def _is_batch(segment: Segment, window: bytes, window_start: int, at: int) -> bo
     except CorruptBatch:
         return False
     return True
+
+
+# --- lost tail --------------------------------------------------------------------------------------------------------
+# A file in a partition's directory which says that the log is valid, but may lack its last acknowledged records.
+#
+# It exists until the quorum has been told. The replica then leads only after it has caught up, or by an operator's
+# decision.
+
+LOST_TAIL_FILE = "lost-tail"
+
+
+def note_lost_tail(storage: Storage, directory: Path) -> None:
+    """Record durably that a log may lack its last acknowledged records. Blocks. Raises OSError."""
+    storage.open(directory / LOST_TAIL_FILE, create=True).close()
+    storage.sync_directory(directory)
+
+
+def was_written_whole(segment: Segment, position: int) -> bool:
+    """Return whether the invalid batch at ``position`` was written completely, and has changed since.
+
+    Above the recovery point, nothing else shows that a batch was synced and acknowledged. An unfinished write leaves a
+    short file, a sector of zeros, or zeros at the end of the batch. A wrong header counts as unfinished too, because
+    some file systems leave the bytes of deleted files there.
+    """
+    try:
+        header = RecordBatch.parse_header(segment.read_range(position, HEADER_SIZE), 0)
+    except CorruptBatch:
+        return False
+    end = position + header.size_bytes
+    if header.base_offset != segment.next_offset or end > segment.size_bytes:
+        return False
+    start = max(0, position - SECTOR_BYTES + 1)  # a sector may have bytes of two batches
+    around = segment.read_range(start, min(end + SECTOR_BYTES - 1, segment.size_bytes) - start)
+    batch = around[position - start : end - start]
+    if bytes(SECTOR_BYTES) in around or batch.endswith(bytes(2)):
+        return False
+    before_last = crc32c(batch[CRC_START:-1])
+    last_bytes = [batch[-1]] if batch[-1] else range(256)  # most batches end with a zero, but it may be unwritten
+    return all(crc32c(bytes([last]), before_last) != header.crc for last in last_bytes)
 
 
 # --- lost topic id ----------------------------------------------------------------------------------------------------

@@ -41,6 +41,7 @@ from .journal_format import (
     FRAME,
     JOURNAL_FILES,
     NONCE_BYTES,
+    RETIRED,
     SECTOR_BYTES,
     StoredFrames,
     Writes,
@@ -58,6 +59,10 @@ SEAL_BYTES, GENERATION_BYTES_MAX = 8 << 20, 16 << 20
 FILE_BYTES_MIN, GROWTH_BYTES_MAX = 16 << 10, 1 << 20
 """A file that is too short is doubled, but grows by at most the second size."""
 ALL_SEGMENTS = Offset((1 << 63) - 1)
+
+
+class NoSpaceToReplay(OSError):
+    """The disk is too full for the entries of the journal. Nothing is lost, and the replay may be repeated."""
 
 
 class Disk(Protocol):
@@ -162,10 +167,10 @@ class Journal:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             megabytes = 1 + (sum(file.size() for file in self._files.values()) >> 20)
-            raise OSError(
+            raise NoSpaceToReplay(
                 error.errno,
                 f"the disk is full, and acknowledged records must first be copied from the journal. Free {megabytes} "
-                "MiB without changing this directory, and start the node again",
+                "MiB without changing this directory",
             ) from error
 
     def _sync_files(self, paths: Iterable[Path]) -> None:
@@ -211,6 +216,9 @@ class Journal:
                 size_bytes = end + SECTOR_BYTES + min(end, GROWTH_BYTES_MAX)
                 self._disk.admit_journal(size_bytes, size_bytes - file.size())
                 self._grow(file, size_bytes)
+            if not position and file.read(0, 1) != RETIRED:  # after a full disk; a torn frame would seem damaged
+                file.write(0, RETIRED)
+                self._sync(file)
             file.write(position, frame)
         except OSError as error:
             self.is_full = True
@@ -227,7 +235,7 @@ class Journal:
 
     def _grow(self, file: File, size_bytes: int) -> None:
         """Extend a file with zeros. They are synced first, so that a frame that reaches the end proves damage."""
-        file.append(bytes(max(0, size_bytes - file.size())))
+        file.append(_blank(file.size(), size_bytes))
         self._sync(file)
 
     def _create_files(self) -> None:
@@ -333,7 +341,7 @@ class Journal:
         if start >= (end := min(end, file.size())):
             return
         with suppress(StorageFull), self._disk.guarded():
-            file.write(start, bytes(end - start))
+            file.write(start, _blank(start, end))
             self._sync(file)
             return
         with self._disk.guarded(fatal=True):  # some file systems need space even to overwrite
@@ -357,3 +365,8 @@ class Journal:
         with self._retire_lock, self._lock:
             for file in self._files.values():
                 file.close()
+
+
+def _blank(start: int, end: int) -> bytes:
+    """Return these bytes of a file without frames."""
+    return (b"" if start else RETIRED).ljust(end - start, b"\0")

@@ -10,6 +10,9 @@ this name that end at or before its position. The nonce is random, so that no re
 
 A frame is written over zeros, and synced before the next one. So a power cut can tear only the last frame, which then
 has zeros at one of its ends or in a whole sector, as in etcd's log. Any other bad frame is damaged.
+
+A file without a generation begins with the byte RETIRED, and the rest of it does not count. Zeros in that place would
+not show whether the file was retired, or the disk has lost its first sector.
 """
 
 import struct
@@ -27,6 +30,7 @@ JOURNAL_FILES = ("journal.0", "journal.1")
 NONCE_BYTES = 8
 SECTOR_BYTES = 512
 FRAME = struct.Struct(">17sII")
+RETIRED = b"\xb5"  # every bit differs from that of "J"
 FRAME_END = b"\x9cEND"
 ENTRY = struct.Struct(">qIIB")
 
@@ -65,11 +69,14 @@ def read_frames(storage: Storage, directory: Path) -> list[StoredFrames]:
 
 def _frames(number: int, stored: bytes) -> StoredFrames:
     data = stored.rstrip(b"\0")
+    if not data.startswith(b"J"):
+        is_retired = data.startswith(RETIRED) or (bool(stored) and not data)
+        return StoredFrames(b"", number, [], 0, 0 if data == RETIRED else len(data), not is_retired)
     view, tag = memoryview(data), data[: FRAME.size - 8]
     bodies: list[memoryview] = []
     position = end = 0
-    is_damaged = tag.startswith(b"J") and len(stored) < len(data) + SECTOR_BYTES  # it was cut short
-    while tag.startswith(b"J") and 0 <= position <= len(data) - FRAME.size:  # retiring begins with the first bytes
+    is_damaged = len(stored) < len(data) + SECTOR_BYTES  # it was cut short
+    while 0 <= position <= len(data) - FRAME.size:
         found, size, crc = FRAME.unpack_from(data, position)
         body = view[position + FRAME.size : position + FRAME.size + size]
         after = position + FRAME.size + size + len(FRAME_END)
@@ -78,10 +85,11 @@ def _frames(number: int, stored: bytes) -> StoredFrames:
             is_damaged |= position != end
             position = end = after
         else:
+            is_damaged |= after < len(data) and data.endswith(FRAME_END, 0, after)  # no frame follows a torn one
             position = data.find(tag, position + 1)
     rest = data[end:]
     is_damaged |= rest.endswith(FRAME_END) and rest[0] != 0 and bytes(SECTOR_BYTES) not in rest
-    return StoredFrames(tag, number, bodies, end, len(data), is_damaged or not stored)
+    return StoredFrames(tag, number, bodies, end, len(data), is_damaged)
 
 
 Writes = dict[bytes, list[tuple[Offset, int, memoryview]]]
@@ -122,12 +130,17 @@ def replay(storage: Storage, directory: Path, writes: list[tuple[Offset, int, me
     return written, is_whole
 
 
+def stored_writes(storage: Storage, directory: Path) -> Writes:
+    """Return what a start would write into the logs of a log directory. Blocks."""
+    writes: Writes = {}
+    for frames in read_frames(storage, directory):
+        collect(frames.bodies, writes)
+    return writes
+
+
 def needs_replay(storage: Storage, directory: Path) -> bool:
     """Return whether the journal has bytes that the segments in this partition's directory lack. Blocks."""
-    writes: Writes = {}
-    for frames in read_frames(storage, directory.parent):
-        collect(frames.bodies, writes)
-    runs = _runs(writes.get(directory.name.encode(), []))
+    runs = _runs(stored_writes(storage, directory.parent).get(directory.name.encode(), []))
     paths = ((directory / segment_name(base, LOG_SUFFIX), position, data) for base, position, data in runs)
     return any(storage.exists(path) and storage.read_range(path, at, len(data)) != data for path, at, data in paths)
 

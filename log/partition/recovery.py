@@ -9,15 +9,17 @@ Unless the last run stopped cleanly, a power failure may have torn the tail. So 
 from the last restart point below the recovery point (restart_points.py), or else from the start of that segment. A torn
 tail is cut off. Damage in another batch that is read, or followed by a valid batch, is not a torn tail: the files stay
 as they are, and the log does not open (CorruptLog). Damage in the batches that are not read is left to the scrub.
+A tail that may be cut off, but whose first batch was written completely, is recorded as lost (damage.py).
 
 A log whose first segments are missing does open, because the rest is intact, but ``missing_from`` is set. To detect
 this, the log start offset is stored twice: as the start of the first leader epoch before segments are deleted, and in
 the directory's checkpoint afterwards. Segments are missing if both values are below the first segment.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from ..batch.records import RecordBatch
@@ -30,7 +32,7 @@ from ..segment.segment import Segment, follows
 from ..segment.segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_CRC_SUFFIX, TXN_INDEX_SUFFIX
 from ..segment.txn_index import AbortedTransaction
 from .checkpoint import EPOCHS_FILE, read_epochs
-from .damage import corruption_evidence
+from .damage import corruption_evidence, note_lost_tail, was_written_whole
 from .epoch_file import EpochFile
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import ProducerStateManager
@@ -108,7 +110,7 @@ def recover(
             segments, snapshots, recovery_point, clean, now_ms, cleaned_to, power_was_lost, epochs, log_start_offset
         )
         recovery.use_restart_points(storage, stored)
-        cut_bytes = recovery.run()
+        cut_bytes = recovery.run(partial(note_lost_tail, storage, directory))
         if len(recovery.restart_points) < len(stored):  # the indexes that the others describe will be overwritten
             with suppress(OSError):
                 write_restart_points(storage, directory, (point for _, point in recovery.restart_points))
@@ -239,20 +241,23 @@ class _Recovery:
     def _headers_from(self) -> Offset:
         return min(self._verify_from, self._producers_from) if self._epochs_are_known else Offset(0)
 
-    def run(self) -> int:
-        """Recover all segments in order. Returns the number of bytes cut off as a torn tail. Raises CorruptLog."""
+    def run(self, on_lost_tail: Callable[[], None]) -> int:
+        """Recover all segments in order. Returns the number of bytes cut off as a torn tail. Raises CorruptLog.
+
+        ``on_lost_tail`` is called before a tail is cut off that may have acknowledged records.
+        """
         self.epochs.truncate_from_end(self._verify_from)
         cut_bytes = 0
         lost: dict[Offset, Iterable[SnapshotEntry]] = {}  # snapshots that the last run had not written, or are dropped
         for number, segment in enumerate(self._segments):
             if number and (gap := self._gap_before(number)) is not None:
-                cut_bytes = self._judge(number - 1, self._segments[number - 1].size_bytes, gap)
+                cut_bytes = self._judge(number - 1, self._segments[number - 1].size_bytes, gap, on_lost_tail)
                 break
             if number and segment.base_offset > self._producers_from:
                 lost[segment.base_offset] = self.producers.capture_lazily()
             damage = self._take_in(number, segment)
             if damage is not None:
-                cut_bytes = self._judge(number, *damage)
+                cut_bytes = self._judge(number, *damage, on_lost_tail)
                 break
         self._check_end(self._segments[-1].next_offset)
         self._trim_state()
@@ -423,7 +428,7 @@ class _Recovery:
         elif epoch != last.leader_epoch:
             raise _EpochsDisagree
 
-    def _judge(self, number: int, position: int, error: CorruptBatch) -> int:
+    def _judge(self, number: int, position: int, error: CorruptBatch, on_lost_tail: Callable[[], None]) -> int:
         """Cut off a torn tail and return its size, or raise CorruptLog if the log is damaged."""
         segment, later = self._segments[number], self._segments[number + 1 :]
         reason = corruption_evidence(
@@ -439,6 +444,8 @@ class _Recovery:
                 f"{segment.path}: damaged at byte {position} ({error}), and {reason}; the log is valid up to offset "
                 f"{segment.next_offset}. Restore the file, or {REFETCH}"
             ) from error
+        if was_written_whole(segment, position):
+            on_lost_tail()
         cut_bytes = segment.size_bytes - position + sum(other.size_bytes for other in later)
         # Newest first, so that an interruption leaves no gap between these segments.
         for other in reversed(later):

@@ -215,6 +215,67 @@ def test_a_replica_whose_journal_is_lost_does_not_lead() -> None:
     check(story, brokers=1)
 
 
+async def write_and_cut_power(cluster: SimulatedCluster, *written: bytes) -> None:
+    async def write(client: Client) -> None:
+        await client.admin.create_topic("t", 1)
+        async with client.producer(compression="none") as producer:
+            for value in written:
+                await producer.send("t", value)
+
+    await start(cluster)
+    await as_client(cluster, write)
+    cut_power(cluster)
+
+
+def test_a_replica_whose_last_large_batch_has_changed_does_not_lead() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await write_and_cut_power(cluster, b"x" * 100_000)
+        cluster.members["b1"].storage.rot(Path(f"/b1/logs/t-0/{0:020}.log"), 50_000, 1)
+        await start(cluster)
+        await asyncio.sleep(30)
+        assert image_of(cluster, "b1").topics["t"].partitions[0].leader is None
+
+    check(story, brokers=1)
+
+
+def test_a_replica_that_was_moved_away_from_its_journal_leads_only_when_it_is_back() -> None:
+    here, there = Path("/b1/logs/t-0"), Path("/b1/new/t-0")
+
+    async def story(cluster: SimulatedCluster) -> None:
+        await write_and_cut_power(cluster, b"first", b"second")
+        member = cluster.members["b1"]
+        member.storage.mkdir(there.parent)
+        member.storage.replace(here, there)
+        member.settings["log_dirs"] = "/b1/new"
+        await start(cluster)
+        await asyncio.sleep(30)
+        assert image_of(cluster, "b1").topics["t"].partitions[0].leader is None
+        await cluster.stop("b1")
+        member.storage.replace(there, here)
+        member.settings["log_dirs"] = "/b1/logs,/b1/new"
+        await start(cluster)
+        assert await as_client(cluster, values) == [b"first", b"second"]
+
+    check(story, brokers=1)
+
+
+def test_a_node_waits_for_the_space_to_replay_its_journal() -> None:
+    written = [bytes([number]) * 10_000 for number in range(1, 6)]
+
+    async def story(cluster: SimulatedCluster) -> None:
+        await write_and_cut_power(cluster, *written)
+        member = cluster.members["b1"]
+        member.storage.capacity = member.storage.used_bytes() + 4096
+        cluster.start("b1")
+        await asyncio.sleep(30)
+        assert not member.ready
+        member.storage.capacity = None
+        await cluster.until_ready()
+        assert await as_client(cluster, values) == written
+
+    check(story, brokers=1)
+
+
 def test_an_empty_replica_leads_again_when_its_directory_is_back_after_a_power_cut() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await start(cluster)

@@ -2,7 +2,7 @@
 
 import errno
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
@@ -69,6 +69,7 @@ class Node:
             assert {bytes(each.buffer) for each in batches_in(found)} <= self.written[name]
         assert self.logs.quarantined == []
         assert not self.logs.managers[0].has_lost_entries
+        assert not self.logs.lost_tails
 
     def cut_power(self) -> None:
         self.start(self.storage.crash(self.random.getrandbits(32)), power_was_lost=True)
@@ -223,7 +224,7 @@ def test_no_record_stays_in_the_journal() -> None:
     node.write(value=bytes(3000) + b"secret")
     node.flush()
     assert node.journal.is_empty
-    assert not any(node.storage.crash(Nothing()).read_bytes(JOURNAL))
+    assert not any(node.storage.crash(Nothing()).read_bytes(JOURNAL)[1:])
 
 
 def test_without_the_feature_level_no_journal_is_written() -> None:
@@ -318,9 +319,16 @@ def last_frame_end(storage: CrashingStorage) -> int:
     return len(storage.read_bytes(JOURNAL).rstrip(b"\0"))
 
 
+def overwrite(storage: CrashingStorage, path: Path, position: int, data: bytes) -> None:
+    with closing(storage.open(path)) as file:
+        file.write(position, data)
+        file.sync()
+
+
 DAMAGE = {
     "first frame": lambda storage: storage.rot(JOURNAL, FRAME.size + 30, 1),
     "first tag": lambda storage: storage.rot(JOURNAL, 12, 1),
+    "first sector": lambda storage: overwrite(storage, JOURNAL, 0, bytes(512)),
     "last frame": lambda storage: storage.rot(JOURNAL, last_frame_end(storage) - 20, 1),
     "cut short": lambda storage: storage.tear(JOURNAL, last_frame_end(storage) - 20),
     "emptied": lambda storage: storage.tear(JOURNAL, 0),
@@ -332,6 +340,7 @@ DAMAGE = {
 def test_a_damaged_journal_ends_the_guarantee_of_all_logs(damage: str) -> None:
     node = a_journaling_node()
     for name in NAMES:
+        node.write(name, b"x" * 200)
         node.log(name).store_flush_policy()
     assert node.log().survives_power_loss
     storage = node.storage.crash(Nothing())
@@ -350,6 +359,84 @@ def test_a_damaged_journal_ends_the_guarantee_of_all_logs(damage: str) -> None:
     node.lose_all_unsynced()
 
 
+@pytest.mark.parametrize("position", [0, 5, 12])
+def test_a_changed_start_of_the_journal_is_noticed_although_a_record_looks_like_a_hole(position: int) -> None:
+    node = a_journaling_node()
+    node.write(value=bytes(2000))
+    storage = node.storage.crash(Nothing())
+    storage.rot(JOURNAL, position, 1)
+    assert started(storage, SOURCE).managers[0].has_lost_entries
+
+
+def lost_tails(storage: CrashingStorage, *paths: Path) -> set[TopicPartition]:
+    """Return the logs that two starts report, of which only the second registers."""
+    found = []
+    for _ in range(2):
+        logs = started(storage, *paths)
+        for name in NAMES:
+            logs.get_or_create(name, TOPIC_ID)
+        drive(logs.managers[0].flush(inline))
+        found.append(set(logs.lost_tails))
+        if len(found) == 2:
+            logs.damage_reported()
+        storage = storage.crash(Nothing())
+    logs = started(storage, *paths)
+    for name in NAMES:
+        logs.get_or_create(name, TOPIC_ID)
+    assert not logs.lost_tails
+    assert found[0] == found[1]
+    return found[0]
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+@pytest.mark.parametrize(
+    ("back", "data", "is_damage"),
+    [(30_000, b"?", True), (2, b"?", True), (30_000, bytes(512), False), (5, bytes(5), False)],
+    ids=["changed", "changed at its end", "hole", "unwritten end"],
+)
+def test_a_changed_large_batch_is_no_unfinished_write(back: int, data: bytes, is_damage: bool, is_last: bool) -> None:
+    node = a_journaling_node()
+    node.write(value=b"x" * JOURNALED_BYTES_MAX)
+    segment = node.log().active_segment
+    path, end = segment.path, segment.size_bytes
+    if not is_last:
+        node.write()
+    storage = node.storage.crash(Nothing())
+    overwrite(storage, path, end - back, data)
+    assert lost_tails(storage, SOURCE) == ({NAMES[0]} if is_damage else set())
+
+
+@pytest.mark.parametrize("is_readable", [False, True])
+def test_logs_that_were_moved_out_of_a_dropped_directory_after_a_crash_are_reported(is_readable: bool) -> None:
+    node = a_journaling_node()
+    node.logs.damage_reported()
+    node.flush()
+    node.write(NAMES[0])
+    storage = node.storage.crash(Nothing())
+    storage.mkdir(TARGET)
+    for name in NAMES:
+        storage.replace(SOURCE / str(name), TARGET / str(name))
+    if not is_readable:
+        storage.remove_tree(SOURCE)
+    assert lost_tails(storage, TARGET) == ({NAMES[0]} if is_readable else set(NAMES))
+
+
+def test_logs_that_were_moved_out_of_a_dropped_directory_after_a_clean_stop_are_complete() -> None:
+    node = a_journaling_node()
+    node.logs.close()
+    logs = started(storage := node.storage.kill(), SOURCE, TARGET)
+    logs.damage_reported()
+    for name in NAMES:
+        logs.get_or_create(name, TOPIC_ID)
+    logs.write_clean_shutdown(BrokerEpoch(1))
+    for name in NAMES:
+        storage.replace(SOURCE / str(name), TARGET / str(name))
+    storage.remove_tree(SOURCE)
+    logs = started(storage, TARGET)
+    assert [logs.get_or_create(name, TOPIC_ID).log_end_offset for name in NAMES] == [2, 2, 2]
+    assert not logs.lost_tails
+
+
 def test_a_log_that_was_moved_by_hand_after_a_crash_stops_the_start() -> None:
     storage = a_journaling_node().storage.crash(Nothing())
     here, there = SOURCE / str(NAMES[0]), TARGET / str(NAMES[0])
@@ -365,7 +452,7 @@ def test_a_replay_on_a_full_disk_says_what_to_do_and_loses_nothing() -> None:
     node = a_journaling_node()
     storage = node.storage.crash(Nothing())
     storage.capacity = storage.used_bytes()
-    with pytest.raises(StorageFailed, match="Free 1 MiB"):
+    with pytest.raises(StorageFull, match="Free 1 MiB"):
         started(storage, SOURCE)
     storage.capacity = None
     node.start(storage.kill(), power_was_lost=True)
