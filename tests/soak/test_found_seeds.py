@@ -22,7 +22,6 @@ def test_a_seed_that_has_failed_passes(case, pytestconfig):
 
 
 KNOWN = {
-    5487681: ("soak/test_workloads.py::test_aged_faults[connect]", "must first be copied from the journal"),
     300167929: (
         "soak/test_workloads.py::test_400_days_with_default_settings_lose_nothing[streams]",
         "not without open transactions",
@@ -30,7 +29,7 @@ KNOWN = {
 }
 
 
-@known_fault("the rows on full disks and on simulated days in not-yet.md")
+@known_fault("the row on simulated days in not-yet.md")
 @pytest.mark.parametrize("known", KNOWN)  # a search would replace a parameter named seed
 def test_a_seed_of_a_known_fault_passes(known, pytestconfig):
     test, message = KNOWN[known]
