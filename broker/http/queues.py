@@ -37,9 +37,10 @@ from .traffic import note_read
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
 QUOTED_KEY = (
-    "A key without a type is stored as JSON, with its quotes, so it shares no order, limit or pause with the "
-    'same string from other clients. Give it "type": "STRING"; "type": "JSON" omits this warning.'
+    "a key without a type would be stored as JSON, with its quotes, so it would share no order, limit or pause with "
+    "the same string from other clients"
 )
+KEY_TYPE_HINT = 'Give the key "type": "STRING", or "type": "JSON" to keep the quotes that its earlier jobs have.'
 DelaySeconds = Annotated[float, msgspec.Meta(ge=0, le=2_000_000)]
 
 
@@ -123,11 +124,10 @@ class QueueHandlers:
             return invalid_request(f"the body is not a job: {error}")
         producer, topic = await self._producer(), request.match_info["topic"]
         records, of_schema = await encode_records(await self._client(), topic, given)
-        of_keys = ""
         for at, (each, record) in enumerate(zip(given, records, strict=True)):
             job = cast("JobBody", each.body)
             if job.key is not None and job.key.type is msgspec.UNSET and (record.key or b"").startswith(b'"'):
-                of_keys = QUOTED_KEY
+                return invalid_request(QUOTED_KEY, hint=KEY_TYPE_HINT)
             if job.delay_s is not None:
                 headers: Any = with_delivery(record.headers, job.delay_s, None, self._clock)
                 records[at] = record._replace(headers=headers)
@@ -136,7 +136,7 @@ class QueueHandlers:
             if isinstance(result, OttlaError):
                 raise result
         shown = [position(result) for result in results]
-        return json_response([with_warning(shown[0], of_schema, of_keys), *shown[1:]])
+        return json_response([with_warning(shown[0], of_schema), *shown[1:]])
 
     async def lease(self, request: web.Request) -> web.Response:
         """Lease jobs to the caller, who holds them until it acknowledges them or the leases expire."""

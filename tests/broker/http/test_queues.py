@@ -140,10 +140,14 @@ def test_a_declared_queue_counts_its_jobs_before_its_first_worker(servers, start
     assert json.loads(ask(servers, f"/v1/queues/{name}/groups/{name}"))["waiting"] == waiting
 
 
-def test_only_a_key_that_gets_quotes_by_default_is_warned_of(servers):
-    keys = [{"data": "ann"}, {"data": "ann", "type": "STRING"}, {"data": "ann", "type": "JSON"}, {"data": 7}]
-    warned = ["quotes" in post(servers, "/v1/queues/keyed", {"key": key})[0].get("warning", "") for key in keys]
-    assert warned == [True, False, False, False]
+def test_only_a_key_that_would_get_quotes_by_default_is_refused(servers):
+    with pytest.raises(urllib.error.HTTPError) as caught:
+        post(servers, "/v1/queues/keyed", [{"value": {"data": 1}}, {"key": {"data": "ann"}}])
+    with caught.value as refusal:
+        assert (refusal.code, "STRING" in json.load(refusal)["hint"]) == (400, True)
+    keys = [{"data": "ann", "type": "STRING"}, {"data": "ann", "type": "JSON"}, {"data": 7}]
+    stored = post(servers, "/v1/queues/keyed", [{"key": key, "partition_id": 0} for key in keys])
+    assert [each["offset"] for each in stored] == [0, 1, 2]
 
 
 def test_a_worker_that_disconnects_while_it_waits_takes_no_job(servers):
