@@ -22,7 +22,7 @@ from ottla.client.records import ConsumerRecord
 from ottla.client.serializers import UnencodableRecord
 from ottla.log.model import TopicId
 from ottla.protocol.key_hash import key_partition
-from ottla.protocol.keys import HISTORY_PAGE_MAX
+from ottla.protocol.keys import HISTORY_PAGE_MAX, is_indexed
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.schemas import id_in
 from ottla.raft.metadata.image import LogTruncation, MetadataImage
@@ -34,7 +34,7 @@ from .memory import request_memory
 from .problem import SEE_REFERENCE, json_response, problem
 from .produce import position, read_outgoing, with_warning
 from .read_options import OFFSET_MAX, data_type, typed_query
-from .record_encoding import encode_by_schema, formats_of
+from .record_encoding import BY_CRC32, encode_by_schema, formats_of
 from .record_json import Outgoing, Posted, kind_of, show_record
 from .record_reads import LARGE_READ_BYTES, SMALL_READ_BYTES, decoding_of
 from .records import READ_LIMIT_DEFAULT
@@ -185,11 +185,13 @@ class KeyHandlers:
         topic = await self._current_topic(client, request.match_info["topic"])
         assert topic.topic_id is not None
         record, warning = await _encoded(client, topic.name, key, given)
+        is_murmur2 = bool(match or none_match or (given and given.body.partitioner)) or self._is_indexed(topic.name)
         partition = key_partition(key, len(topic.partitions))
         tags = _ETags(topic.topic_id, self._image().truncations_of(topic.topic_id, partition))
         if record.key not in (None, key) or record.partition not in (None, partition):
             raise _invalid("the body has another key or partition than the path; leave them out")
-        record = record._replace(key=key, partition=None)
+        by_crc32 = None if is_murmur2 else (await formats_of(client).placement(topic.name)).other_partition(key)
+        record = record._replace(key=key, partition=by_crc32)
         try:
             if match or none_match:
                 expected = tags.offsets(match) if match else {NEW}
@@ -202,7 +204,12 @@ class KeyHandlers:
             return refusal if conflict.offset is None else _tagged(refusal, tags.of(conflict.offset))
         note_written(topic.name, [record])
         assert stored.offset is not None  # the producer waits for all in-sync replicas
-        return _tagged(json_response(with_warning(position(stored), warning)), tags.of(stored.offset))
+        shown = with_warning(position(stored), warning, None if by_crc32 is None else BY_CRC32)
+        return _tagged(json_response(shown), tags.of(stored.offset))
+
+    def _is_indexed(self, name: str) -> bool:
+        topic = self._image().topics.get(name)
+        return topic is not None and is_indexed(topic.configs)
 
     async def _current_topic(self, client: Client, name: str) -> TopicMetadata:
         """Return a topic's metadata. That needs a request only if the client's cache and this node disagree."""
@@ -223,12 +230,6 @@ async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None)
     if given.body.partitioner not in (None, "murmur2"):
         raise _invalid("a key in the path is partitioned by murmur2; leave partitioner out")
     [record], warning = await encode_by_schema(client, topic, [given])
-    if (
-        given.body.partitioner is None
-        and (placement := await formats_of(client).placement(topic)).other_partition(key) is not None
-    ):
-        remedy = "Lookups by key need murmur2: set partitioner=murmur2_random in librdkafka."
-        warning = f"{warning} {placement.warning(topic, key)} {remedy}".lstrip()
     return record, warning
 
 

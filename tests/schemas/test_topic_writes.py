@@ -351,3 +351,13 @@ def test_keys_of_murmur2_get_no_warning_and_the_sample_is_no_reader(servers: Loc
     run("consume", "murmur")
     assert [each["client"] for each in call(servers, "/v1/topics/murmur/clients")[1]["readers"]] == ["ottla consume"]
     assert len({(partition, key) for partition, key, _ in judge.stored()}) == len(KEYS)
+
+
+def test_a_key_in_the_path_is_written_and_deleted_where_librdkafka_has_put_it(servers: LocalCluster) -> None:
+    judge = keyed_topic(servers, "crc-paths")
+    judge.write_bytes((key, b"old") for key in KEYS)
+    for key in KEYS:
+        path = f"/v1/topics/crc-paths/keys/{key.decode()}"
+        assert call(servers, path, {"value": {"data": 1}}, "PUT")[0] == call(servers, path, None, "DELETE")[0] == 200
+    stored = judge.stored()
+    assert (len(stored), len({(partition, key) for partition, key, _ in stored})) == (3 * len(KEYS), len(KEYS))
