@@ -54,7 +54,7 @@ def test_an_erased_name_leaves_every_file_without_further_writes(nodes):
 
 
 @pytest.mark.parametrize("topic", ["ledger", "plain"])
-def test_a_schema_that_cannot_read_a_ledger_is_warned_of(nodes, topic, tmp_path, caplog):
+def test_a_schema_that_cannot_read_a_ledger_is_refused(nodes, topic, tmp_path, caplog):
     def outcome(command, *fields):
         (file := tmp_path / "paid.avsc").write_text(json.dumps({"type": "record", "name": "Paid", "fields": fields}))
         caplog.clear()
@@ -62,9 +62,8 @@ def test_a_schema_that_cannot_read_a_ledger_is_warned_of(nodes, topic, tmp_path,
 
     currency, is_indexed = {"name": "currency", "type": "string"}, topic == "ledger"
     assert outcome("add") == outcome("add", {**currency, "default": "EUR"}) == (0, False)
-    assert outcome("check", currency) == (is_indexed, is_indexed)
+    assert outcome("check", currency) == (is_indexed, False)
     if is_indexed:
-        follow("schema set")
-        assert outcome("check", currency) == (1, False)
-        assert run(["schema", "rm", "ledger-value", "--version", "1", "--yes"]) == 0
+        assert outcome("add", currency) == (1, False)
+        assert run(["schema", "set", "ledger-value", "compatibility=BACKWARD"]) == 0
     assert outcome("add", currency) == outcome("check", currency) == (0, is_indexed)

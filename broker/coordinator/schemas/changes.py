@@ -93,12 +93,14 @@ def register(
     wanted: RequestedVersion,
     found: Sequence[CompatibilityResult],
     *,
+    level: str = "",
     validate_only: bool = False,
 ) -> RegistryResult:
     """Return the response and the records that add a version to a subject.
 
-    ``found`` lists the schema's incompatibilities. Raises RegistryError if there are any, or if the subject's name, its
-    mode or ``wanted`` is not acceptable. With ``wanted.id`` the schema is imported, and ``found`` is ignored.
+    ``found`` lists the schema's incompatibilities at ``level``. Raises RegistryError if there are any, or if the
+    subject's name, its mode or ``wanted`` is not acceptable. With ``wanted.id`` the schema is imported, and ``found``
+    is ignored.
     """
     check_subject(subject)
     mode, before = table.mode(subject), table.versions(subject, deleted=True)
@@ -112,7 +114,7 @@ def register(
         )
         raise RegistryError(42205, f"{subject[:200]} is in mode {mode}", hint if mode == "IMPORT" else "")
     if found:
-        raise RegistryError(409, explained(subject, table.config(subject).compatibility_level or "", found))
+        raise RegistryError(409, explained(subject, level, found))
     number = before[-1].version + 1 if before else 1
     if wanted.version not in (None, number):
         raise RegistryError(42201, f"the next version of {subject[:200]} is {number}, not {wanted.version}")

@@ -105,7 +105,7 @@ class Preparation:
             log.warning("schemas.history_unreadable", subject=subject, problem=warning["warning"])
 
         def decide(table: SchemaTable) -> RegistryResult:
-            result = changes.register(table, subject, schema, wanted, found)
+            result = changes.register(table, subject, schema, wanted, found, level=self._level(table, subject))
             return result._replace(document={**result.document, **warning})
 
         return decide
@@ -215,10 +215,9 @@ class Preparation:
 
         Lookups return records of any age, also those of soft-deleted versions.
         """
-        topic = without_context(subject).rpartition("-")[0]
-        if not self._is_indexed(topic):
+        if not self._is_indexed(topic := _topic_of(subject)):
             return []
-        is_enforced = table.config(subject).compatibility_level in (READS_ALL, "FULL_TRANSITIVE")
+        is_enforced = self._level(table, subject) in (READS_ALL, "FULL_TRANSITIVE")
         versions = [each for each in table.versions(subject, deleted=True) if each.deleted or not is_enforced]
         found = await self._verdicts(table, subject, schema, others, versions, READS_ALL)
         if not found:
@@ -229,6 +228,12 @@ class Preparation:
         )
         remedy = f"\nTo refuse such schemas: ottla schema set {quote(subject)} compatibility={READS_ALL}"
         return [warning if is_enforced else warning + remedy]
+
+    def _level(self, table: SchemaTable, subject: str) -> str:
+        """Return a subject's compatibility level. Lookups read records of any age, so their default is stricter."""
+        if not table.has_chosen_level(subject) and self._is_indexed(_topic_of(subject)):
+            return READS_ALL
+        return table.config(subject).compatibility_level or ""
 
     async def _verdicts(
         self,
@@ -243,7 +248,7 @@ class Preparation:
     ) -> list[CompatibilityResult]:
         """Return the incompatibilities of a schema with those ``versions`` that ``level``, or the subject's, covers."""
         config = table.config(subject)
-        level = level or config.compatibility_level or ""
+        level = level or self._level(table, subject)
         group = config.compatibility_group
         versions = [each for each in versions if not group or _group(each, group) == _group(schema, group)]
         if not level.endswith("_TRANSITIVE"):
@@ -256,6 +261,10 @@ class Preparation:
             Compare(level, config.compatibility_policy == "LENIENT", new, known, overlaps), list[CompatibilityResult]
         )
         return found
+
+
+def _topic_of(subject: str) -> str:
+    return without_context(subject).rpartition("-")[0]
 
 
 def _pinned(

@@ -296,6 +296,10 @@ class SchemaTable:
             found = structs.replace(found, **{name: value for name, value in own.items() if value is not None})
         return found
 
+    def has_chosen_level(self, subject: str) -> bool:
+        """Return whether a compatibility level is set for a subject, its context or the registry."""
+        return any(own.compatibility_level for each in _scopes(subject) if (own := self._configs.get(each)))
+
     def own_mode(self, subject: str) -> str | None:
         """Return the mode set directly on a subject, a context or the registry, ignoring inherited modes."""
         return self._modes.get(subject)
