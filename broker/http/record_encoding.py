@@ -18,7 +18,6 @@ from .memory import DecodedBatches
 from .record_json import Data, Outgoing, Posted, SchemaReference, kind_of
 
 RAW_HINT = 'To store bytes unchanged, send them as {"type": "BINARY", "data": BASE64}.'
-CRC32_HINT = 'To keep it, add "partitioner": "crc32" to the records; "murmur2" omits this warning.'
 BY_CRC32 = "The partition was chosen by CRC-32, as librdkafka has done for the topic's other keys."
 NOT_SAMPLED = (
     "The partition was chosen by murmur2, since a sample of the topic's keys needs the permission read. "
@@ -57,10 +56,7 @@ async def encode_records(client: Client, topic: str, posted: Sequence[Posted]) -
         if partitioner == "crc32":
             records[at] = records[at]._replace(partition=crc32_partition(key, count))
         elif partitioner != "murmur2" and (other := placement.other_partition(key)) is not None:
-            if partitioner == "sampled":
-                records[at], warnings["sampled"] = records[at]._replace(partition=other), BY_CRC32
-            elif "keys" not in warnings:
-                warnings["keys"] = f"{placement.warning(topic, key)} {CRC32_HINT}"
+            records[at], warnings["sampled"] = records[at]._replace(partition=other), BY_CRC32
     return Encoded(records, " ".join(filter(None, warnings.values())))
 
 

@@ -120,7 +120,9 @@ def produce_command(
     raw: RawInputOption = False,
     partitioner: Annotated[
         PartitionerChoice | None,
-        typer.Option(description="Hash of keys: murmur2 as in Java, which is the default, or crc32 as in librdkafka."),
+        typer.Option(
+            description="Hash of keys: murmur2 as in Java, or crc32 as in librdkafka. Default: as in the topic"
+        ),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:

@@ -39,7 +39,6 @@ from .schema_records import InputEncoder, input_encoder
 if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.client.producer import Producer, RecordFuture
-    from ottla.client.schemas.key_placement import KeyPlacement
     from ottla.client.schemas.topic_formats import TopicFormats
     from ottla.client.transaction import Transaction
     from ottla.common.clock import Clock
@@ -84,9 +83,7 @@ class _Sender[TargetT: "Producer | Transaction"]:
         clock: "Clock",
         bar: Bar | None = None,
         encoder: InputEncoder | None = None,
-        placement: "KeyPlacement | None" = None,
     ) -> None:
-        self._placement = placement  # None once there is nothing to warn of
         self._target = target
         self._options = options
         self._fixed = fixed
@@ -137,8 +134,6 @@ class _Sender[TargetT: "Producer | Transaction"]:
 
     def _send_nowait(self, record: TextRecord) -> "RecordFuture":
         value, key, headers, partition, timestamp_ms, _, _ = record
-        if self._placement is not None and partition is None:
-            self._check_keys([key if self._key is None else self._key])
         return self._target.send_nowait(
             self._options.topic,
             value,
@@ -147,14 +142,6 @@ class _Sender[TargetT: "Producer | Transaction"]:
             partition if self._options.partition is None else self._options.partition,
             timestamp_ms,
         )
-
-    def _check_keys(self, keys: Iterable[bytes | None]) -> None:
-        """Warn of the first key that goes to another partition than the topic's records imply."""
-        for key in keys:
-            if key and self._placement is not None and self._placement.other_partition(key) is not None:
-                remedy = "To keep it, use ottla produce --partitioner crc32; murmur2 omits this warning."
-                eprint(f"Warning: {self._placement.warning(self._options.topic, key)} {remedy}")
-                self._placement = None
 
     async def _wait_for_capacity(self) -> None:
         if self._waiting:
@@ -215,8 +202,6 @@ class InputSender(_Sender["Producer"]):
         if not count:
             return False
         keys = [self._key] * count if self._key is not None else None if part.keys.count(None) == count else part.keys
-        if self._placement is not None:
-            self._check_keys(keys or ())
         headers = [self._fixed] * count if self._fixed else None
         while True:
             try:
@@ -288,7 +273,7 @@ class ProduceOptions(NamedTuple):
     by_schema: bool = False
     delay_s: float | None = None  # of jobs
     raw: bool = False
-    partitioner: str | None = None  # "murmur2" or "crc32"; None is murmur2, with a warning if the topic's keys differ
+    partitioner: str | None = None  # "murmur2" or "crc32"; None follows the topic's keys
 
 
 def produce(servers: str, options: ProduceOptions) -> None:
@@ -306,10 +291,10 @@ def produce(servers: str, options: ProduceOptions) -> None:
 
             formats = TopicFormats(client)
             encoder = await _encoder(formats, options, inputs)
-            placement = await _placement(formats, options)
+            partitioner = await _partitioner(formats, options)
             headers = (*fixed, *_delay_header(client, options.delay_s))
             with _bar(descriptors) as bar:
-                await _send(client, options, headers, bar, inputs, encoder, placement)
+                await _send(client, options, headers, bar, inputs, encoder, partitioner)
             if encoder is not None and not options.by_schema:
                 encoder.report()
 
@@ -321,13 +306,20 @@ def _needs(options: ProduceOptions) -> list[Need]:
     return [*to_produce(options.topic), *transaction]
 
 
-async def _placement(formats: "TopicFormats", options: ProduceOptions) -> "KeyPlacement | None":
-    """Return how the topic's keys are partitioned, if that may differ for those of the input."""
+async def _partitioner(formats: "TopicFormats", options: ProduceOptions) -> Callable[[bytes, int], int]:
+    """Return the chosen partitioner, or else one that puts each key where the topic's records imply."""
+    from ottla.client.produce.partitioner import crc32_partition, partition_for_key
+
+    if options.partitioner is not None:
+        return crc32_partition if options.partitioner == "crc32" else partition_for_key
     has_keys = options.as_json or options.key is not None or options.separator is not None
-    if not has_keys or options.partition is not None or options.partitioner is not None:
-        return None
+    if not has_keys or options.partition is not None:
+        return partition_for_key
     placement = await formats.placement(options.topic)
-    return placement if placement.crc32_keys else None
+    if not placement.crc32_keys:
+        return partition_for_key
+    eprint(f"Keys of {options.topic} are partitioned by CRC-32, as librdkafka does. Their records follow them.")
+    return placement.partition_of
 
 
 async def _encoder(
@@ -353,22 +345,20 @@ async def _send(
     bar: Bar,
     inputs: Sequence[ProduceInput],
     encoder: InputEncoder | None,
-    placement: "KeyPlacement | None",
+    partitioner: Callable[[bytes, int], int],
 ) -> InputSender | TransactionalInputSender:
-    from ottla.client.produce.partitioner import crc32_partition, partition_for_key
     from ottla.client.producer import report_failures_elsewhere
 
-    partitioner = crc32_partition if options.partitioner == "crc32" else partition_for_key
     shared: dict[str, Any] = {"compression": options.compression, "partitioner": partitioner}
     if options.transaction is None:
         async with client.producer(acks=options.acks, **shared) as producer:
             report_failures_elsewhere(producer)
-            sending = InputSender(producer, options, fixed, client.cluster.clock, bar, encoder, placement)
+            sending = InputSender(producer, options, fixed, client.cluster.clock, bar, encoder)
             await sending.send_all(inputs)
             return sending
     timeout_s = await _longest_transaction_s(client, options.transaction)  # it is open until the input ends
     transaction = client.transaction(options.transaction, timeout_s=timeout_s, **shared)
-    together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar, encoder, placement)
+    together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar, encoder)
     await together.send_all(inputs)
     return together
 

@@ -33,6 +33,10 @@ class KeyPlacement(NamedTuple):
         partition = crc32_partition(key, self.partitions)
         return None if partition == partition_for_key(key, self.partitions) else partition
 
+    def partition_of(self, key: bytes, count: int) -> int:
+        """A partitioner that uses CRC-32 for the keys that have an ``other_partition``, and murmur2 for the others."""
+        return partition_for_key(key, count) if self.other_partition(key) is None else crc32_partition(key, count)
+
     def warning(self, topic: str, key: bytes) -> str:
         """Describe what happens to a key that has an ``other_partition``, without a remedy."""
         return (

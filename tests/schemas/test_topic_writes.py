@@ -308,7 +308,7 @@ def records(**more: Any) -> list[dict[str, Any]]:
     return [{"key": {"type": "STRING", "data": key.decode()}, "value": {"data": 1}, **more} for key in KEYS]
 
 
-def test_keys_of_librdkafka_get_a_warning_whose_remedy_works(servers: LocalCluster) -> None:
+def test_keys_of_librdkafka_stay_in_their_partitions(servers: LocalCluster) -> None:
     judge, path = keyed_topic(servers, "crc"), "/v1/topics/crc/records"
     judge.write_bytes((key, b"old") for key in KEYS)
     for flags in ([], ["--transaction", "t"]):
@@ -321,8 +321,8 @@ def test_keys_of_librdkafka_get_a_warning_whose_remedy_works(servers: LocalClust
     assert (len(stored), len({(partition, key) for partition, key, _ in stored})) == (6 * len(KEYS), len(KEYS))
 
     line = b"customer-2:new\n"
-    for command in (["produce"], ["produce", "--raw"], ["queue", "put"]):
-        assert b"--partitioner crc32" in ottla(servers, *command, "crc", "-k", ":", given=line).stderr
+    for command in (["produce"], ["produce", "--raw"], ["produce", "--transaction", "t"], ["queue", "put"]):
+        assert b"by CRC-32" in ottla(servers, *command, "crc", "-k", ":", given=line).stderr
     binary = {"key": {"type": "BINARY", "data": "Y3VzdG9tZXItMg=="}}
     for target, body in (
         (path, records()[2]),
@@ -330,10 +330,12 @@ def test_keys_of_librdkafka_get_a_warning_whose_remedy_works(servers: LocalClust
         ("/v1/queues/crc", records()[2]),
         ("/v1/transactions", {"records": [records(topic="crc")[2]]}),
     ):
-        assert '"partitioner": "crc32"' in call(servers, target, body)[1][0]["warning"]
+        assert "by CRC-32" in call(servers, target, body)[1][0]["warning"]
+    stored = judge.stored()
+    assert (len(stored), len({(partition, key) for partition, key, _ in stored})) == (6 * len(KEYS) + 8, len(KEYS))
     assert "CRC-32" in call(servers, "/v1/topics/crc/keys/customer-2", {"value": {"data": 1}}, "PUT")[1]["warning"]
     assert "warning" not in call(servers, path, records(partitioner="murmur2")[2])[1][0]
-    assert len({partition for partition, key, _ in judge.stored() if key == b"customer-2"}) == 2  # as it was released
+    assert len({partition for partition, key, _ in judge.stored() if key == b"customer-2"}) == 2  # lookups need murmur2
 
 
 def test_keys_of_murmur2_get_no_warning_and_the_sample_is_no_reader(servers: LocalCluster) -> None:
