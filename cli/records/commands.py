@@ -128,12 +128,12 @@ def produce_command(
 ) -> None:
     """`ottla produce`: send the lines of standard input, or whole files, as records."""
     from .produce import ProduceOptions, produce
-    from .record_text import warn_of_word
+    from .record_text import refuse_word
 
     sent = ProduceOptions(topic, separator, headers or [], partition, acks.value, compression.value, as_json)
     options = sent._replace(key=key, files=files or [], transaction=transaction, by_schema=by_schema, raw=raw)
     if key is None:
-        warn_of_word(separator, "To give all records one key, use --key.")
+        refuse_word(separator, "To give all records one key, use --key.")
     produce(servers, options._replace(partitioner=None if partitioner is None else partitioner.value))
 
 

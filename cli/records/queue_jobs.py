@@ -20,7 +20,7 @@ from ottla.common.tasks import wait_at_most
 
 from ..sdk import with_client
 from .produce import ProduceOptions, produce
-from .record_text import warn_of_word
+from .record_text import refuse_word
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -51,7 +51,7 @@ class WorkOptions(NamedTuple):
 
 def put(servers: str, topic: str, delay_s: float | None, separator: str | None, *, raw: bool = False) -> None:
     """Send each line of standard input as a job."""
-    warn_of_word(separator, "To give all jobs one key, use ottla produce --key.")
+    refuse_word(separator, "To give all jobs one key, use ottla produce --key.")
     produce(servers, ProduceOptions(topic, separator, (), None, "all", "none", as_json=False, delay_s=delay_s, raw=raw))
 
 

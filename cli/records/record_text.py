@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import UsageProblem
-from ottla.common.messages import eprint
 lazy from ottla.client.schemas.labelled import Labelled, is_binary, schema_fields, with_header_labels
 lazy from ottla.client.schemas.readable import Readable
 lazy from ottla.client.schemas.topic_formats import TopicFormats
@@ -59,10 +58,11 @@ def key_separator(text: str | None) -> bytes | None:
     return None if text is None else typed_bytes(unescape(text))
 
 
-def warn_of_word(separator: str | None, remedy: str) -> None:
-    """Warn if the argument of ``-k`` looks like a key, which it is in kcat."""
+def refuse_word(separator: str | None, remedy: str) -> None:
+    """Raise UsageProblem if the argument of ``-k`` looks like a key, which it is in kcat."""
     if separator is not None and any(each.isalnum() for each in unescape(separator)):
-        eprint(f"Warning: -k is a separator, so each line is split into key and value at {separator!r}. {remedy}")
+        problem = f"-k is the separator of key and value, such as -k :, so it cannot be {separator!r}."
+        raise UsageProblem(problem, hint=remedy)
 
 
 def split_keys(lines: Sequence[bytes], separator: bytes | None) -> tuple[Sequence[bytes | None], Sequence[bytes]]:

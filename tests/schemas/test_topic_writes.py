@@ -206,7 +206,8 @@ def test_nothing_of_a_file_is_sent_if_one_line_does_not_fit(servers: LocalCluste
 
 
 def test_a_word_as_separator_names_the_option_for_a_key(servers: LocalCluster, topic: str) -> None:
-    assert b"--key" in ottla(servers, "produce", topic, "-k", "ann", given=b"joanna\n").stderr
+    refused = ottla(servers, "produce", topic, "-k", "ann", given=b"joanna\n")
+    assert (refused.returncode, b"--key" in refused.stderr) == (2, True)
     assert b"--key" not in ottla(servers, "produce", topic, "-k", "\\t", given=b"a\tb\n").stderr
 
 
