@@ -411,7 +411,7 @@ class Client:
         every: Duration | None = None,
         cron: str | None = None,
         timezone: str | tzinfo | None = None,
-        catch_up: Duration = "1h",
+        catch_up: Duration,
         key: str | bytes | None = None,
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
     ) -> "Schedule":
@@ -422,11 +422,12 @@ class Client:
         the time of a period. ``value`` is its type or codec (see ``serializers``), and ``key`` is the key of each job.
 
         After a stop of all its processes, the missed periods of the last ``catch_up`` get their jobs, and at least the
-        newest one does. The others are skipped with a warning. Raises ConfigError.
+        newest one does. The others are skipped. ``catch_up`` has no default, since only you know whether an old period
+        still needs its job. Raises ConfigError.
 
         Example:
 
-            async with client.schedule("nightly", "reports", b"sales", cron="0 3 * * *", timezone="Europe/Berlin"):
+            async with client.schedule("nightly", "reports", b"sales", cron="0 3 * * *", catch_up="7d"):
                 pass  # run the workers here
         """
         with late_import:

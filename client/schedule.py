@@ -189,7 +189,7 @@ class Schedule:
                 return stored
             position = Position(now_ms := self._cluster.time.now_ms(), periods)
             if stored is not None:
-                log.warning("The schedule %s changes from `%s` to `%s`, and begins now.", name, stored.periods, periods)
+                log.info("The schedule %s changes from `%s` to `%s`, and begins now.", name, stored.periods, periods)
                 position = Position(max(now_ms, stored.last_ms), periods, stored.skipped, stored.recent_ms)
             with suppress(Conflict):
                 batch = await conditional_batch([self._record(position)], after, "none", now_ms)

@@ -382,7 +382,7 @@ class Client(BlockingWrapper):
         every: Duration | None = None,
         cron: str | None = None,
         timezone: str | tzinfo | None = None,
-        catch_up: Duration = "1h",
+        catch_up: Duration,
         key: str | bytes | None = None,
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
     ) -> "Schedule":
@@ -390,7 +390,7 @@ class Client(BlockingWrapper):
 
         Example:
 
-            with client.schedule("nightly", "reports", b"sales", cron="0 3 * * *", timezone="Europe/Berlin"):
+            with client.schedule("nightly", "reports", b"sales", cron="0 3 * * *", catch_up="7d"):
                 pass  # run the workers here
         """
         with late_import:

@@ -308,8 +308,10 @@ class OttlaBackend(BaseTaskBackend):
 
         zone = given.get("timezone", settings.TIME_ZONE if "cron" in given else None)
         periods = periods_of(given.get("every"), given.get("cron"), zone)
+        if "catch_up" not in given:
+            raise TypeError('it needs "catch_up": the age up to which a missed period gets its task, such as "1h".')
         topics = self._topic_by_priority(task), self._prefix + SCHEDULES
-        return ScheduleOptions(name, *topics, job, key and key.encode(), periods, given.get("catch_up", "1h"))
+        return ScheduleOptions(name, *topics, job, key and key.encode(), periods, given["catch_up"])
 
     # --- results ------------------------------------------------------------------------------------------------------
 

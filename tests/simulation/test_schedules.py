@@ -19,8 +19,9 @@ from .world import EPOCH_S
 pytestmark = pytest.mark.slow
 
 
-def ticks(client, every=1, **options):
-    return client.schedule("tick", "jobs", lambda period: int(period.timestamp()), every=every, value=int, **options)
+def ticks(client, every=1, catch_up="1h", **options):
+    options |= {"every": every, "catch_up": catch_up}
+    return client.schedule("tick", "jobs", lambda period: int(period.timestamp()), value=int, **options)
 
 
 async def sent(client):
@@ -96,10 +97,13 @@ def test_a_long_stop_is_reported_and_a_change_repeats_nothing(monkeypatch):
             await client.admin.delete_topic("jobs.schedules")
             await cluster.until(lambda: running.metrics().sent, "a job")
 
-    warnings = []
-    monkeypatch.setattr(schedule, "log", SimpleNamespace(warning=lambda text, *args, **_: warnings.append(text % args)))
+    def note(text, *args, **_):
+        logged.append(text % args)
+
+    logged = []
+    monkeypatch.setattr(schedule, "log", SimpleNamespace(warning=note, info=note))
     run(story)
-    assert all(text in str(warnings) for text in ("older than catch_up: 20.", "changes from", "was deleted"))
+    assert all(text in str(logged) for text in ("older than catch_up: 20.", "changes from", "was deleted"))
 
 
 @pytest.mark.parametrize("intervals", [(2, 3), (1, 5)])
@@ -148,7 +152,7 @@ def test_a_failing_log_handler_does_not_end_a_schedule(monkeypatch, capsys):
             return b"job"
 
         calls = count()
-        async with client.schedule("tick", "jobs", job, every=1) as running:
+        async with client.schedule("tick", "jobs", job, every=1, catch_up="1h") as running:
             await cluster.until(lambda: running.metrics().sent, "a job")
 
     monkeypatch.setattr(schedule, "log", SimpleNamespace(warning=lambda *_, **__: 1 / 0))

@@ -139,7 +139,13 @@ def test_a_worker_sets_the_limits_of_keys(project):
 
 
 def test_a_schedule_of_the_settings_runs_its_task(project):
-    tick = {"task": "jobs.evaluates", "args": ["say(context.task_result.id)"], "every": 0.2, "queue_name": "mail"}
+    tick = {
+        "task": "jobs.evaluates",
+        "args": ["say(context.task_result.id)"],
+        "every": 0.2,
+        "catch_up": "1h",
+        "queue_name": "mail",
+    }
     project.options["schedules"] = {"tick": tick}
     times = sorted(int(name.removeprefix("tick-")) for [name] in project.work(3)[0] + project.work(3)[0])
     assert [later - earlier for earlier, later in pairwise(times)] == [200] * 5
@@ -176,6 +182,7 @@ def test_mistakes_in_a_schedule_are_named(project):
         "timezone is": {"timezone": "Berlin"},
         '"ordered"': {"key": 1},
         "not valid": {"queue_name": "none"},
+        'needs "catch_up"': {},
     }
     lines, _ = project.run(
         f"for each in {list(mistakes.values())}:\n"
@@ -183,7 +190,7 @@ def test_mistakes_in_a_schedule_are_named(project):
         "    say(backend.check()[0].msg)"
     )
     assert [line for cause, [line] in zip(mistakes, lines, strict=True) if cause not in line] == []
-    project.options["schedules"] = {"s": {"task": "jobs.waits", "cron": "0 24 * * *"}}
+    project.options["schedules"] = {"s": {"task": "jobs.waits", "cron": "0 24 * * *", "catch_up": 0}}
     assert project.manage("check", code=1)[1].count("ottla.E001") == 1
     for cron, warnings in (("0 9 1-7 * MON", 1), ("0 9 * * MON#1", 0)):
         project.options["schedules"]["s"]["cron"] = cron
@@ -210,7 +217,11 @@ def test_a_task_that_a_stop_interrupts_is_ready_again(project):
 
 def test_one_refusal_names_all_grants_of_a_worker(tmp_path, shared):
     project = Project(tmp_path, shared.running)
-    project.options |= {"results": True, "ordered": True, "schedules": {"s": {"task": "jobs.plain", "every": 0.2}}}
+    project.options |= {
+        "results": True,
+        "ordered": True,
+        "schedules": {"s": {"task": "jobs.plain", "every": 0.2, "catch_up": "1h"}},
+    }
     shared.add_user("worker")
     project.environment["OTTLA_TOKEN_FILE"] = str(shared.directory / "worker.token")
     follow(shared, "worker", project.manage("ottla_worker", code=1)[1])
@@ -236,7 +247,7 @@ def test_an_application_lasts_through_kills_deploys_and_a_failover(tmp_path):
     with cluster(3) as nodes, ExitStack() as running:
         project = Project(tmp_path, nodes)
         project.database["OPTIONS"] = {"transaction_mode": "IMMEDIATE", "timeout": 60}
-        tick = {"task": "jobs.evaluates", "args": ["open('ticks', 'a').write('.')"], "every": 0.4}
+        tick = {"task": "jobs.evaluates", "args": ["open('ticks', 'a').write('.')"], "every": 0.4, "catch_up": "1h"}
         project.options |= {"outbox": True, "results": True, "ordered": True, "schedules": {"tick": tick}}
         project.manage("migrate")
         project.keep_finished_tasks()

@@ -68,9 +68,11 @@ def test_a_wrong_definition_is_refused(given):
 async def test_a_schedule_sends_its_job_for_each_period(connect):
     async with cluster() as nodes, connect(nodes) as client:
         with pytest.raises((TypeError, UnencodableRecord)):
-            async with client.schedule("yearly", "jobs", {"no": "bytes"}, cron="0 0 1 1 *", timezone="Asia/Tokyo"):
+            async with client.schedule(
+                "yearly", "jobs", {"no": "bytes"}, cron="0 0 1 1 *", timezone="Asia/Tokyo", catch_up=0
+            ):
                 pass
-        schedule = client.schedule("tick", "jobs", datetime.isoformat, every=0.1, key="k", value=str)
+        schedule = client.schedule("tick", "jobs", datetime.isoformat, every=0.1, catch_up="1h", key="k", value=str)
         async with schedule, client.queue("jobs", group="workers", value=str) as queue:
             jobs = [await queue.take() for _ in range(3)]
     times = [datetime.fromisoformat(job.value) for job in jobs]
