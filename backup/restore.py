@@ -54,9 +54,9 @@ from .restored_security import restore_security
 from .restored_settings import (
     groups_without_progress,
     keep_inherited,
+    report_sizes,
     restore_cluster_settings,
     restore_group_settings,
-    warn_of_sizes,
 )
 from .restored_topics import LogRestorer, RestoreTarget, begin_topics, count_machines, finish_topics, unfinished_topics
 
@@ -157,7 +157,7 @@ async def _restore(
             chosen = await restore_pointers(nodes, image, chosen, ids)
         await _restore_records(nodes, location, chosen, ids)
         await _restore_origins(client, backup, image, chosen, ids)
-        warn_of_sizes(chosen, effective)
+        report_sizes(chosen, effective)
         await _restore_groups(client, nodes, location, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
             await restore_security(client, nodes, image, ids.keys())

@@ -138,8 +138,8 @@ async def _defaults(client: Client, just_set: Mapping[str, str]) -> dict[str, se
     }
 
 
-def warn_of_sizes(topics: Collection[RestoreTarget], effective: Mapping[str, Mapping[str, str]]) -> None:
-    """Warn of topics whose restored records already exceed their ``retention.bytes``."""
+def report_sizes(topics: Collection[RestoreTarget], effective: Mapping[str, Mapping[str, str]]) -> None:
+    """Name the topics whose restored records already exceed their ``retention.bytes``."""
     beyond = []
     for each in topics:
         configs = effective[each.name]
@@ -148,8 +148,8 @@ def warn_of_sizes(topics: Collection[RestoreTarget], effective: Mapping[str, Map
             beyond.append(each.name)
     if beyond:
         eprint(
-            f"Warning: records of {some_of(beyond)} exceed {BY_SIZE}, so the next retention check may delete them. "
-            f"To keep them, restore with -c {BY_SIZE}=-1, or at once: ottla topic set TOPIC {BY_SIZE}=-1"
+            f"The records of {some_of(beyond)} exceed {BY_SIZE}, so retention will delete the oldest. The backup keeps "
+            f"them. To lift the limit, restore with -c {BY_SIZE}=-1"
         )
 
 

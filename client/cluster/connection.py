@@ -725,5 +725,5 @@ class Outage:
     def is_over(self) -> None:
         """Record that a node responded, and log the end of the outage if its start was logged."""
         if self._logged and self._since_s is not None:
-            log.warning("The cluster answers again, after %.0f s.", self._clock.monotonic() - self._since_s)
+            log.info("The cluster answers again, after %.0f s.", self._clock.monotonic() - self._since_s)
         self._since_s, self._logged = None, False

@@ -199,7 +199,7 @@ class _Termination:
             time.sleep(CHECK_S)
             if self.has_workers:
                 exit_s = time.monotonic() + EXIT_S
-        log.warning("SIGTERM ends the program. To end it yourself, pass stop_on_sigterm=True to run().")
+        log.info("SIGTERM ends the program. To end it yourself, pass stop_on_sigterm=True to run().")
         if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
             signal.raise_signal(signal.SIGTERM)
         os._exit(EXIT_CODE)  # only the main thread can remove a handler, and process 1 ignores the signal

@@ -1,7 +1,5 @@
 """Reads and writes pydantic's models and dataclasses as JSON. pydantic is imported only for such a class."""
 
-import logging
-import weakref
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any
@@ -10,9 +8,6 @@ import msgspec
 
 from .aliases import Renamer, Schema
 from .annotations import classes_named, field_types, has_fields, is_pydantic, is_pydantic_dataclass
-
-log = logging.getLogger("ottla.client")
-_warned: "weakref.WeakSet[type]" = weakref.WeakSet()
 
 Write = Callable[[Any], bytes]
 Read = Callable[[bytes], Any]
@@ -56,38 +51,7 @@ def renamer_of(kind: Any) -> Renamer:
 def model_functions(kind: Any) -> tuple[Write, Read]:
     """Return the functions that encode a pydantic model of the class ``kind`` as JSON, and decode it."""
     read = _renaming(kind, kind.model_validate_json) if hasattr(kind, "model_rebuild") else kind.model_validate_json
-    is_first = True
-
-    def write(model: Any) -> bytes:
-        nonlocal is_first
-        data = _write_model(model)
-        if is_first:
-            is_first = False
-            _warn_of_unused_aliases(model, data)
-        return data
-
-    return write, read
-
-
-def _warn_of_unused_aliases(model: Any, data: bytes) -> None:
-    """Warn once per class if it is written with field names although it has aliases.
-
-    Readers in other languages may expect the aliases, and would silently use defaults for those fields.
-    """
-    kind = type(model)
-    if kind in _warned or "serialize_by_alias" in getattr(kind, "model_config", ("serialize_by_alias",)):
-        return
-    try:
-        by_alias = model.model_dump_json(by_alias=True).encode()
-    except TypeError:  # the class has a method of its own
-        return
-    if by_alias != data:
-        _warned.add(kind)
-        log.warning(
-            "%s is written with its field names, not with its aliases as FastAPI writes it. Readers with this class "
-            "accept both. To choose for other readers, set serialize_by_alias to True or False in its model_config.",
-            kind.__name__,
-        )
+    return _write_model, read
 
 
 def _write_model(model: Any) -> bytes:

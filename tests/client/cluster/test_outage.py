@@ -50,11 +50,6 @@ def hears_of_the_end(process: "subprocess.Popen[str]") -> bool:
     )
 
 
-def hears_of_the_return(process: "subprocess.Popen[str]") -> bool:
-    assert process.stderr is not None
-    return read_until(process.stderr, "answers again").startswith("The cluster answers again, after ")
-
-
 def test_readers_get_an_error() -> None:
     """All readers share one outage, since each needs seconds to be sure of it."""
     with cluster(num_partitions=1) as servers, ExitStack() as programs:
@@ -67,7 +62,6 @@ def test_readers_get_an_error() -> None:
         servers.kill(1)
         assert [hears_of_the_end(reader) for reader in readers] == [True] * 3
         servers.start(1)
-        assert [hears_of_the_return(reader) for reader in readers] == [True] * 3
         send(servers, "two\n")
         assert [reader.stdout.readline() for reader in readers if reader.stdout] == ["two\n"] * 3
 
@@ -88,6 +82,5 @@ def test_a_writer_gets_an_error() -> None:
         process.stdin.flush()
         assert hears_of_the_end(process)
         servers.start(1)
-        assert hears_of_the_return(process)
         process.stdin.close()
         assert read_until(process.stderr, " records in ").startswith("2 records in ")

@@ -301,12 +301,11 @@ assert not [name for name in sys.modules if name.startswith("pydantic")]
     subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
 
 
-@pytest.mark.parametrize(("config", "warnings"), [({}, 1), ({"serialize_by_alias": False}, 0)])
-def test_aliases_that_are_not_written_are_named_once(caplog, config, warnings):
+@pytest.mark.parametrize("config", [{}, {"serialize_by_alias": False}])
+def test_a_model_is_written_with_its_field_names(caplog, config):
     class Gift(pydantic.BaseModel):
         model_config = config
         gift_wrap: bool = pydantic.Field(alias="giftWrap")
 
-    for _ in range(2):
-        assert codec_for(Gift, "value").encode(Gift(giftWrap=True)) == b'{"gift_wrap":true}'
-    assert caplog.text.count("serialize_by_alias") == warnings
+    assert codec_for(Gift, "value").encode(Gift(giftWrap=True)) == b'{"gift_wrap":true}'
+    assert not caplog.records
