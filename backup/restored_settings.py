@@ -53,11 +53,13 @@ async def keep_inherited(
     Returns each topic's effective configs. ``applied`` has the cluster settings that a restore of the whole cluster has
     just set, and is None for a partial restore. Raises OttlaError.
     """
+    reason = "This cluster has other defaults."
     try:
         defaults = await _defaults(client, applied or {})
     except NotAuthorized:
-        eprint("Warning: this user may not read the settings of the cluster. They are assumed to have their defaults.")
         defaults = {name: {NEWEST_TABLES.topic[name].default} for name in NEWEST_TABLES.defaults.values()}
+        defaults |= {name: set() for name in (POLICY, BY_AGE, BY_SIZE)}  # a wrong guess would delete records
+        reason = "This user may not read the defaults of this cluster."
     own = {topic.name: topic.configs for topic in await client.admin.list_topics(current=True)}
     effective: dict[str, dict[str, str]] = {}
     changes: dict[str, dict[str, str]] = {}
@@ -75,7 +77,7 @@ async def keep_inherited(
     for name, lost in changes.items():
         alike[", ".join(f"{key}={value}" for key, value in sorted(lost.items()))].append(name)
     for settings, names in alike.items():
-        eprint(f"Set {settings} for {some_of(names)}, as inherited in the backup. This cluster has other defaults.")
+        eprint(f"Set {settings} for {some_of(names)}, as inherited in the backup. {reason}")
     of_nodes = {name for node, configs in image.broker_configs.items() if node != ALL_BROKERS for name in configs}
     if applied is not None and (dropped := sorted(of_nodes - NEWEST_TABLES.defaults.keys())):
         eprint(f"Settings of single nodes are not restored: {', '.join(dropped)}. See: ottla config set --help")

@@ -11,8 +11,9 @@ from ottla.backup import restored_settings
 from ottla.backup.contents import image_in
 from ottla.backup.restored_settings import _inherited_values, _keeping_most, inherited
 from ottla.cli.main import run
-from ottla.client import sync
+from ottla.client import NotAuthorized, sync
 from ottla.client.testing import cluster
+from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import AlterConfigs, CreateTopic, LongConfigChange
 from ottla.raft.metadata.feature_levels import NEWEST
 from tests.broker.small_quorum import TOPIC, A, SmallQuorum
@@ -75,6 +76,13 @@ def test_a_topic_keeps_what_it_inherited(client, backup) -> None:
     assert configs(client, "a.old") == {"retention.ms": str(1 << 40), "retention.bytes": str(1 << 40)}
     assert f"Set retention.bytes={1 << 40}, retention.ms={1 << 40} for a.old" in messages
     assert "Warning" not in messages
+
+
+def test_a_user_who_may_not_read_the_defaults_gets_the_retention_of_the_backup(client, backup, monkeypatch) -> None:
+    refusal = NotAuthorized(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, "this user may not read the settings")
+    monkeypatch.setattr(restored_settings, "_defaults", Mock(side_effect=refusal))
+    assert "Warning" not in backup("restore", "--topic old --as blind.")
+    assert configs(client, "blind.old").keys() == {"cleanup.policy", "retention.ms", "retention.bytes"}
 
 
 def test_the_registry_inherits_no_flush_that_it_would_refuse() -> None:
