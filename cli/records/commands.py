@@ -120,9 +120,7 @@ def produce_command(
     raw: RawInputOption = False,
     partitioner: Annotated[
         PartitionerChoice | None,
-        typer.Option(
-            description="Hash of keys: murmur2 as in Java, or crc32 as in librdkafka. Default: as in the topic"
-        ),
+        typer.Option(description="Hash of keys: murmur2 as in Java, or crc32 as in librdkafka. Default: the topic's"),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
