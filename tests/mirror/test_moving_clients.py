@@ -119,6 +119,26 @@ async def test_work_that_outlasts_a_switch(sites, client):
     assert await sites.b.values("t") == [b"0", b"1", b"2"]
 
 
+@with_a_standby
+async def test_a_handler_that_outlasts_a_switch_commits_no_result_that_another_member_has_written(sites, client):
+    async def write(consumer, record, name: str) -> None:
+        async with client.transaction(name, consumer=consumer) as transaction:
+            await transaction.send("results", record.value)
+
+    await client.admin.create_topic("results", partitions=1)
+    await sites.b.next_cut()
+    async with client.consumer("t", group="g", auto_commit=False, on_revoked=lambda keys: None) as slow:
+        late = await slow.poll(10)
+        await sites.b.switch()
+        await client.cluster.succession.until_moved(0)
+        async with client.consumer("t", group="g", auto_commit=False) as other:
+            for _ in range(2):
+                await write(other, await other.poll(60), "other")
+            with pytest.raises(TransactionAborted):
+                await write(slow, late, "slow")
+    assert await sites.b.values("results") == [b"0", b"1"]
+
+
 @nightly
 @with_a_standby
 async def test_a_write_whose_response_is_lost_is_reported_as_unknown_and_not_repeated(sites, client):
