@@ -25,7 +25,7 @@ from ottla.protocol.backups import DescribedLog, LogRestored, RestoreLogRequest
 from ottla.protocol.config_tables import NOT_RESTORED, RESTORE_BACKUP, RETENTION_GROUPS, groups_of
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.raft.metadata.image import Topic
-from ottla.raft.metadata.placement import factor_of_copy
+from ottla.raft.metadata.placement import inherited_factor
 
 from .contents import BackupDamaged, LogManifest
 from .locations import BackupLocation, read_stored
@@ -74,7 +74,7 @@ async def begin_topics(
             del kept[OWNER]
             if prefix and owner.kind == STREAMS:  # an application of that name finds its topics and its group
                 kept |= owner._replace(name=prefix + owner.name).config
-        factor = factor_of_copy(each.topic.replication_factor, machines, gains_replicas=each.topic.gains_replicas)
+        factor = inherited_factor(each.topic.replication_factor, machines, gains_replicas=each.topic.gains_replicas)
         await client.admin.create_topic(
             each.name,
             partitions=len(each.topic.partitions),

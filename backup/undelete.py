@@ -28,7 +28,7 @@ from ottla.protocol.message import pieces
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.placement import factor_of_copy
+from ottla.raft.metadata.placement import inherited_factor
 
 from .nodes import PAUSE_S, Nodes
 from .pending_deletions import chosen, grouped, pending_deletions, topic_id_of
@@ -97,7 +97,7 @@ async def undelete(client: Client, topic: str, new_name: str | None = None) -> N
         await client.admin.create_topic(
             name,
             partitions=count,
-            replication=factor_of_copy(note.replication, count_machines(client)) if note.replication else None,
+            replication=inherited_factor(note.replication, count_machines(client)) if note.replication else None,
             config={**configs, POLICY: "delete", RESTORE_BACKUP: RESTORING + mark},
         )
     topic_id = (await nodes.read_metadata())[1].topics[name].topic_id

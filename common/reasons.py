@@ -39,7 +39,7 @@ class Reason(StrEnum):
     NO_SUPER_USER = auto()
     """The cluster has no super user, which the security mode needs."""
     SWITCHING = auto()
-    """The cluster is switching to its standby."""
+    """The cluster is switching to its standby cluster."""
     NOT_PRIMARY = auto()
     """Another cluster has succeeded this one as the primary."""
     NO_SUCH_TOPIC = auto()

@@ -44,7 +44,7 @@ from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notic
 from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, OriginChange, TopicOrigin, ancestry_of
 from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.image import DEFAULT_REPLICATION_FACTOR
-from ottla.raft.metadata.placement import factor_of_copy
+from ottla.raft.metadata.placement import inherited_factor
 
 from . import configs as topic_rules
 from .copier import Copier, PartitionCopy
@@ -525,7 +525,7 @@ class TopicFollower:
         If the source's ``factor`` is above three, that is used instead, up to the number of machines.
         """
         client = self._destination.client
-        replicas = factor_of_copy(factor, count_machines(client)) if factor > DEFAULT_REPLICATION_FACTOR else None
+        replicas = inherited_factor(factor, count_machines(client)) if factor > DEFAULT_REPLICATION_FACTOR else None
         with suppress(TopicExists):  # the next round decides about it
             await client.admin.create_topic(name, count, replicas, configs)
             log.info("Created %s with %s.", name, counted(count, "partition"))

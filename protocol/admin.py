@@ -51,8 +51,8 @@ class CreatePartitionsRequest(Message, tag="create_partitions"):
 
     ``assignments`` gives the replicas of each new partition. ``validate_only`` only checks the request.
 
-    A compacted topic or an ordered queue must be empty, unless ``is_copy`` is true: the topic has the partitions of
-    another one that has grown, so its keys have moved already.
+    A compacted topic or an ordered queue must be empty, unless ``keys_have_moved`` is true, because the topic is
+    mirrored or restored from one that has grown.
     """
 
     name: Name
@@ -60,7 +60,7 @@ class CreatePartitionsRequest(Message, tag="create_partitions"):
     change_id: ChangeId = ""
     assignments: Annotated[tuple[ReplicaIds, ...], OfTopic] | None = None
     validate_only: bool = False
-    is_copy: bool = False
+    keys_have_moved: bool = False
 
 
 class TopicChanged(Message, tag="topic_changed"):

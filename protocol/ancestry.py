@@ -22,9 +22,9 @@ from .message import FetchOffset, Int32, OfTopic
 ALL = 2**63
 """The limit of a position that is valid at any offset."""
 TIMELINES_MAX, GROWTHS_MAX, OFFSETS_MAX = 100, 16, 40_000
-"""A copy inherits only the newest timelines and growths, so that its origin fits into one metadata command."""
+"""A descendant inherits only the newest timelines and growths, so that they fit into one metadata command."""
 PATH_MAX = 8
-"""The timelines in a position. The older ones matter only in a copy that has none of the newer ones."""
+"""The timelines in a position. The older ones matter only in a descendant that has none of the newer ones."""
 
 Offsets = Annotated[tuple[FetchOffset, ...], OfTopic]
 Path = tuple[tuple[str, int], ...]
@@ -50,7 +50,7 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True):
     ends: Offsets = ()  # at the cut, if they differ. From fork to end, only transactions open at the cut are missing.
     cut_ms: int = 0  # which the topics of one backup or promotion share
     is_lossless: bool = False  # the parent had no record beyond the fork offsets
-    term: Int32 = 0  # that began with it, in a cluster with a standby
+    term: Int32 = 0  # that began with it, in a cluster with a standby cluster
 
     @property
     def topic_id(self) -> str:
@@ -134,7 +134,7 @@ class Ancestry(msgspec.Struct, frozen=True, array_like=True):
         return sum(len(each.forks) + len(each.ends) for each in self.timelines) + sum(map(len, self.growths))
 
     def inherited(self) -> "Ancestry":
-        """Return the part that a copy of the topic keeps."""
+        """Return the part that a descendant of the topic keeps."""
         kept = Ancestry(self.timelines[-TIMELINES_MAX:], self.growths[-GROWTHS_MAX:])
         while kept.size > OFFSETS_MAX:
             kept = Ancestry(kept.timelines[1:] or kept.timelines, kept.growths[1:])
@@ -142,7 +142,7 @@ class Ancestry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Descent(msgspec.Struct, frozen=True, array_like=True):
-    """What a copy records beside its origin: the origin's ancestry, and the event that has begun its own timeline."""
+    """What a topic records beside its ancestor: that one's ancestry, and the event that began its own timeline."""
 
     ancestry: Ancestry
     kind: _Text = "mirror"

@@ -108,9 +108,9 @@ class ConfigTables(NamedTuple):
         cluster_only: Collection[str],
         removed: Collection[str] = (),
     ) -> "ConfigTables":
-        """Return a copy with more rules. Each broker config in ``defaults`` gets the rule of its topic config.
+        """Return tables with more rules. Each broker config in ``defaults`` gets the rule of its topic config.
 
-        The copy lacks the broker configs in ``removed``.
+        They lack the broker configs in ``removed``.
         """
         topic, defaults = {**self.topic, **topic}, {**self.defaults, **defaults}
         broker = {**self.broker, **broker, **{name: topic[topic_name] for name, topic_name in defaults.items()}}

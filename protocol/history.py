@@ -1,4 +1,4 @@
-"""The events of the timeline, and the messages with which nodes copy and query history."""
+"""The events of the timeline, and the messages with which nodes copy and query events and recorded metrics."""
 
 from typing import Annotated, Literal
 

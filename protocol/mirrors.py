@@ -96,7 +96,7 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
 def ancestry_of(topic_id: str, origin: TopicOrigin | None, growths: Sequence[Offsets] = ()) -> Ancestry:
     """Return the ancestry of a topic, from what the metadata has about it.
 
-    The topic's own timeline is derived from its origin. So the command that changes an origin also changes that.
+    The topic's own timeline is derived from ``origin``, its ancestor. So the command that changes one changes both.
     """
     if origin is None:
         return Ancestry((Timeline(topic_id),), tuple(growths))

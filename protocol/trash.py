@@ -51,7 +51,7 @@ class TrashItem(Message):
     """A deleted topic, or the records that trims or a lowered retention have removed from a topic.
 
     ``records`` counts offsets, so it is an upper bound. ``problem`` says what an undelete would lack now.
-    The copies of the ``silent_nodes`` are missing from ``size_bytes``. With ``lacks_records``, only they know the
+    The replicas of the ``silent_nodes`` are missing from ``size_bytes``. With ``lacks_records``, only they know the
     offsets of some partitions.
     """
 
@@ -74,7 +74,7 @@ class TrashItem(Message):
 
     @property
     def size_figure(self) -> Figure:
-        """The size in bytes, which is a lower bound while a node with copies is silent."""
+        """The size in bytes, which is a lower bound while a node with replicas is silent."""
         return at_least(self.size_bytes) if self.silent_nodes else exact(self.size_bytes)
 
 

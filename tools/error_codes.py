@@ -289,12 +289,12 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "DIRECTORY-COPIED": (
         "Two processes run on [copies of one data directory](../troubleshooting.md#a-node-runs-on-a-copied-disk), "
         "so neither votes.",
-        "Stop the one on the copy.",
+        "Stop the one on the clone.",
     ),
     "LOG-WENT-BACK": (
         "A voter lacks entries that it has acknowledged. "
         "It [gets them again](../troubleshooting.md#a-node-runs-on-a-copied-disk).",
-        "If nobody restored an old copy of its disk, replace the disk.",
+        "If nobody restored an old snapshot of its disk, replace the disk.",
     ),
     "QUORUM-UNSAFE": (
         "Too few of the new voters respond, so the voter set is not changed.",

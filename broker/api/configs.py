@@ -227,7 +227,10 @@ def _refuse_fixed(request: AlterConfigsRequest) -> None:
 
 
 def _begins_compaction(request: AlterConfigsRequest, topic: Topic) -> bool:
-    """Whether a user's topic is to be compacted from now on. A copy follows its source, and owners move their keys."""
+    """Whether a user's topic is to be compacted from now on.
+
+    A mirrored or restored topic follows its source, and owners move their keys.
+    """
     if "compact" in topic.configs.get("cleanup.policy", "") or topic.configs.keys() & {
         MIRROR_WRITER,
         RESTORE_BACKUP,

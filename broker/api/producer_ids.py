@@ -1,8 +1,8 @@
-"""Assigns producer ids that no other node assigns, in this cluster or in a copy of it.
+"""Assigns producer ids that no other node assigns, in this cluster, or in its clones and standby clusters.
 
 A partition drops a batch as a duplicate if it knows its producer id and sequence. Producers keep their ids through a
 failover, a restore or a rollback, so the cluster that they then reach must not give those ids to others. Kafka counts
-ids in the metadata (KIP-730), but copies of a cluster share its counter, or begin at 0 again.
+ids in the metadata (KIP-730), but a clone shares its cluster's counter, and a restored cluster begins at 0 again.
 
 So each run of a node counts from a random id. docs/internals/decisions/0018-expired-producer-ids.md has the odds.
 """

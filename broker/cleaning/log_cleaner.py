@@ -453,7 +453,7 @@ class LogCleaner:
         return config.compacts and not is_skipped and partition_log.remote is None and not self._is_held(partition_log)
 
     async def _prepare_state_log(self, partition_log: PartitionLog) -> None:
-        """Make a compaction due if much of a state log, or of an idle one, is history. See state_logs.py."""
+        """Make a compaction due if much of a state log, or of an idle one, is outdated. See state_logs.py."""
         try:
             await self._sample(partition_log)
             plan = self._plan(partition_log)
@@ -619,7 +619,7 @@ class LogCleaner:
         """Compact adjacent segments into one. Returns False if the swap must be given up. Raises StorageFull."""
         room_bytes = await self._room_bytes(partition_log)
         if partition_log.is_journaled:  # a replay must not write into the segment that takes the name of an old one
-            await self._run_blocking(partition_log.releasing())
+            await self._run_blocking(partition_log.cancelling())
         interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
         sources = [CleanableSegment.of(each) for each in group]
         rewriting = SegmentRewriter(self._storage, sources, rules, interval, stats, room_bytes)

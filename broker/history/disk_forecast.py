@@ -1,4 +1,4 @@
-"""Estimates from a node's history when its fullest disk will be full, and which topics fill it."""
+"""Estimates from a node's recorded metrics when its fullest disk will be full, and which topics fill it."""
 
 import heapq
 import math

@@ -225,6 +225,18 @@ class Recorder:
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         store = self._store
-        yield "ottla_history_bytes", "Bytes of history on this node, including copies", store.bytes
-        yield "ottla_history_errors", "Failed writes and damaged files of history", store.errors + self._errors
-        yield "ottla_history_dropped", "Pieces of history that neither disk nor memory could take", store.dropped
+        yield (
+            "ottla_history_bytes",
+            "Bytes of recorded metrics and events on this node, also of other nodes",
+            store.bytes,
+        )
+        yield (
+            "ottla_history_errors",
+            "Failed writes and damaged files of recorded metrics and events",
+            store.errors + self._errors,
+        )
+        yield (
+            "ottla_history_dropped",
+            "Pieces of recorded metrics and events that found no room on disk or in memory",
+            store.dropped,
+        )

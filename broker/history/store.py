@@ -93,7 +93,7 @@ class HistoryStore:
         self.errors += 1
         if not self._is_failing:
             self._is_failing = True
-            hint = "The node keeps new history in memory, and other nodes keep copies. Check its disk."
+            hint = "The node keeps new metrics and events in memory, and other nodes store them too. Check its disk."
             log.warning("history.not_stored", problem=str(problem), hint=hint)
 
     # --- writing -----------------------------------------------------------------------------------------------------
@@ -230,5 +230,5 @@ class HistoryStore:
         if not self._files[name].is_damaged:
             self._files[name].is_damaged = True
             self.errors += 1
-            hint = "Queries use the copies on other nodes."
+            hint = "Queries use its replicas on other nodes."
             log.warning("history.damaged", path=str(self._file_path(name)), problem=str(problem), hint=hint)

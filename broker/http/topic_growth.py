@@ -40,7 +40,7 @@ async def checked_ends(
     Raises ApiError if the topic must not get more partitions, or if that cannot be found out.
     """
     starts, ends = await asyncio.gather(_offsets(client, topic, EARLIEST), _offsets(client, topic, LATEST))
-    if request.is_copy or (ends and starts == ends):
+    if request.keys_have_moved or (ends and starts == ends):
         return ends
     policy = topic_settings(image, topic, local)["cleanup.policy"].value
     ordered = [group for group, configs in image.group_configs.items() if configs.get(_ORDERED) == "true"]

@@ -189,7 +189,7 @@ class KeyFinder:
         return None if any(each.producer_id == batch.producer_id for each in aborted) else _Candidate(record, None)
 
     def _decode(self, offset: Offset) -> _Decoded | None:
-        """Decode the record at an offset. For a second one of the same batch, its successors are decoded too."""
+        """Decode the record at an offset. For a second one of the same batch, the later ones are decoded too."""
         known, own = self._decoded, self._replica.log
         # Compaction removes an aborted batch before it forgets the abort, so such a batch is read again.
         if (

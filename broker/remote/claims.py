@@ -1,18 +1,18 @@
-"""Detects a copy of the cluster that uses the same remote store, before either of them deletes a part.
+"""Detects a clone of the cluster that uses the same remote store, before either of them deletes a part.
 
-A copy from disk snapshots has the ids and the metadata of its original, but its nodes are new processes. So a node that
+A clone from disk snapshots has its original's ids and metadata, but its nodes are new processes. So a node that
 starts after tiering has begun writes a *claim* with the id of its process, and deletes nothing for CLAIM_S. Every
 POLL_S, the quorum's leader removes the claims of processes that are not registered in its cluster. Those are its own
-former processes, or the processes of a copy. A registered node whose claim has vanished has therefore found a copy.
+former processes, or the processes of a clone. A registered node whose claim has vanished has thus found a clone.
 
 That finds nothing while the original is stopped. So the store also has the *place* of each node: a hash of its
 advertised host, its machine and its data directory. When a node's claim is CLAIM_S old, the node must be in its
 recorded place, or another running node must have recorded its own, as when nodes move one at a time. Otherwise the
-whole cluster is a copy or has moved, and only the operator knows which.
+whole cluster is a clone or has moved, and only the operator knows which.
 
     deleted/CLUSTER/claims/run-INCARNATION               empty: a claim
     deleted/CLUSTER/claims/place-NODE.HASH.INCARNATION   empty: where a node runs, or ran last
-    deleted/CLUSTER/claims/shared                        empty: a copy was found. No cluster deletes until `resume`
+    deleted/CLUSTER/claims/shared                        empty: a clone was found. No cluster deletes until `resume`
 """
 
 import asyncio
@@ -104,7 +104,7 @@ class StoreClaim:
             await asyncio.sleep(CHECK_S)
 
     async def resume(self) -> None:
-        """Accept this node's place, and forget a copy. One that still runs is found again. Raises StoreError."""
+        """Accept this node's place, and forget a clone. One that still runs is found again. Raises StoreError."""
         async with self._lock:
             names = await self._list()
             await self._record_place(names)
@@ -159,7 +159,7 @@ class StoreClaim:
         places = [name for name in names if name.startswith(PLACE)]
         if not self._needs_claim or not places or any(name.startswith(node + place) for name in places):
             await self._record_place(names)
-        elif is_claim_old:  # by now, a copy has fenced the processes of its original
+        elif is_claim_old:  # by now, a clone has fenced the processes of its original
             await self._catch_up()
             running = {each.incarnation_id for each in self._manager.image.brokers.values() if not each.fenced}
             if any(name.rpartition(".")[2] in running for name in places):

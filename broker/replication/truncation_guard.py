@@ -74,7 +74,7 @@ class TruncationGuard:
         def save() -> None:
             try:
                 self.copies.append(path := self._logs.keep_segments(name, segments))
-                self._saved[name] = f"A copy is in {path}."
+                self._saved[name] = f"They are saved in {path}."
             except OSError as error:  # the replica must follow nevertheless
                 self._saved[name] = f"They were not copied: {error}."
 

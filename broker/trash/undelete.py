@@ -57,9 +57,9 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.feature_levels import RENAMING_UNDELETE_LEVEL, level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, DEFAULT_REPLICATION_FACTOR, MetadataImage, Topic, TrashEntry
-from ottla.raft.metadata.placement import count_machines, factor_of_copy
+from ottla.raft.metadata.placement import count_machines, inherited_factor
 from ottla.raft.metadata.retention import Retention
-from ottla.raft.metadata.trash_decisions import being_undeleted, origin_after
+from ottla.raft.metadata.trash_decisions import ancestor_after, being_undeleted
 
 from ..coordinator.group.decision import INTERNAL_TOPIC
 from ..errors import ApiError
@@ -306,7 +306,7 @@ class Undelete:
         if (mark := self._present()) is None:
             configs = self._configs(self._mark) | {"flush": "ack"}  # the copy is durable before it replaces the trash
             machines = count_machines(self._manager.image.brokers)
-            factor = factor_of_copy(old.replication_factor, machines, gains_replicas=old.gains_replicas)
+            factor = inherited_factor(old.replication_factor, machines, gains_replicas=old.gains_replicas)
             self._check_room(factor or min(DEFAULT_REPLICATION_FACTOR, machines))
             creation = CreateTopicRequest(name, len(self._plans), factor, configs, self._request.change_id)
             self._topic_id = (await self._cluster.ask(self._manager.local, creation, TopicChanged)).topic_id
@@ -367,7 +367,7 @@ class Undelete:
     async def _adopt(self) -> None:
         """Give the new topic its origin, and the remote parts of the deleted one."""
         entry, image, ends = self._entry, self._manager.image, tuple(each.end for each in self._plans)
-        origin = origin_after(image, entry, ends, is_complete=not self._missing)
+        origin = ancestor_after(image, entry, ends, is_complete=not self._missing)
         await self._cluster.decide(AlterOrigins((OriginChange(self._topic_id, "", "", origin),)))
         if self._topic_id in image.remote.pointers:
             await self._cluster.ask(self._manager.local, TakeOverRequest(self._topic_id), TakenOver)

@@ -59,7 +59,9 @@ async def change[T](
 
 async def grow_copy(cluster: Cluster, name: str, partitions: int) -> None:
     """Add partitions to a copy of a topic that has grown, even if the copy is compacted. Raises OttlaError."""
-    await change(cluster, CreatePartitionsRequest(name, partitions, new_id(cluster.rng), is_copy=True), TopicChanged)
+    await change(
+        cluster, CreatePartitionsRequest(name, partitions, new_id(cluster.rng), keys_have_moved=True), TopicChanged
+    )
     await cluster.current_topic(name)
 
 

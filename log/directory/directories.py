@@ -88,7 +88,7 @@ def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> t
         raise ForeignDirectory(
             f"{path} belongs to node {whose.node_id} of cluster {whose.cluster_id}, but this is node {owner.node_id} "
             f"of {owner.cluster_id}; check the mounts, or use another directory in log.dirs. To reuse this one, move "
-            f"its files aside, {META_FILE} included: they may be the last copy of that node's records"
+            f"its files aside, {META_FILE} included: they may have records that no other node has"
         )
     directory_id = _new_id(path, owner, now_ms)
     lines = {"cluster.id": owner.cluster_id, "directory.id": directory_id, "node.id": owner.node_id, "version": 1}

@@ -235,6 +235,6 @@ def check_free_space(directory: LogManager, size_bytes: int) -> None:
     usable_bytes = directory.usable_bytes()
     if usable_bytes < size_bytes:
         raise StorageFull(
-            f"{directory.path} has {max(0, usable_bytes):,} bytes free above its reserve, and the copy needs "
+            f"{directory.path} has {max(0, usable_bytes):,} bytes free above its reserve, and the replica needs "
             f"{size_bytes:,} more; free some space"
         )

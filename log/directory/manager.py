@@ -261,7 +261,7 @@ class LogManager:
             self._quarantine(topic_partition, topic_id, error)
             log = self._open_as_it_is(directory, topic_partition, topic_id, config)
         if log.cut_bytes:  # after damage, the cut may be below entries
-            self._release_synced(topic_partition)
+            self._cancel_synced_entries(topic_partition)
         if self._storage.exists(directory / LOST_TAIL_FILE):
             self.lost_tails.add(topic_partition)
             if self._is_registered:  # a replica that is assigned later is not in sync
@@ -282,7 +282,7 @@ class LogManager:
     ) -> PartitionLog:
         if is_new := not self._storage.exists(directory):
             self._require_inodes(config)
-            self._release(topic_partition)
+            self._cancel_entries(topic_partition)
             if (
                 self._is_registered
                 and config.flushes_before_ack
@@ -319,13 +319,13 @@ class LogManager:
             if space.free_bytes <= self.reserve_bytes * parts_left // PARTS:
                 raise self._shared.lack_of_space(0, 0, parts_left)
 
-    def _release(self, topic_partition: TopicPartition) -> None:
+    def _cancel_entries(self, topic_partition: TopicPartition) -> None:
         """Cancel the journal's entries of an earlier log of this name, whose files are gone."""
-        self.journal.releasing(str(topic_partition).encode(), lambda: None)()
+        self.journal.cancelling(str(topic_partition).encode(), lambda: None)()
 
-    def _release_synced(self, topic_partition: TopicPartition) -> None:
+    def _cancel_synced_entries(self, topic_partition: TopicPartition) -> None:
         name = str(topic_partition).encode()
-        self.journal.releasing(name, partial(self.journal.sync_log, name))()
+        self.journal.cancelling(name, partial(self.journal.sync_log, name))()
 
     def on_disk(self) -> dict[TopicPartition, TopicId | None]:
         """Return the partitions that have a directory, with the topic id stored there (None if unreadable)."""
@@ -427,7 +427,7 @@ class LogManager:
     @failpoint("log.set_aside")
     def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None, trashed: Trashed) -> Path:
         with suppress(LogError):  # the journal is not replayed into a directory with another name
-            self._release_synced(topic_partition)
+            self._cancel_synced_entries(topic_partition)
             if (log := self._logs.get(topic_partition)) is not None and log.awaits_last_sync:
                 log.sync()
         log = self._close_log(topic_partition)
@@ -526,7 +526,7 @@ class LogManager:
         """Copy segment files into a new quarantined directory, and return its path. Blocks. Raises OSError."""
         storage = self._storage
         if sum(storage.file_size(path) or 0 for path in segments) > self.usable_bytes():
-            raise OSError(errno.ENOSPC, "there is no space for a copy")
+            raise OSError(errno.ENOSPC, "there is no space to save them")
         target = self._free_path(name, "dropped", QUARANTINE_SUFFIX)
         storage.mkdir(target)
         for path in segments:
@@ -587,7 +587,7 @@ class LogManager:
 
     def expect(self, topic_partition: TopicPartition, offsets: LogOffsets) -> None:
         """Write the checkpoints of a log that is about to move here. Blocks. Raises OSError, LogError."""
-        self._release(topic_partition)
+        self._cancel_entries(topic_partition)
         self._checkpoints.expect(topic_partition, offsets)
 
     def expect_start(self, topic_partition: TopicPartition, log_start: Offset) -> None:

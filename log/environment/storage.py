@@ -185,7 +185,7 @@ class Storage(Protocol):
         ...
 
     def location_of(self, directory: Path) -> str:
-        """Return a text that outlasts reboots, and differs for a copy of the directory, or on another machine."""
+        """Return a text that outlasts reboots, and differs after the directory was copied, or on another machine."""
         ...
 
     def boot_id(self) -> str | None:

@@ -165,10 +165,10 @@ class Durability:
     def wait_for_syncs(self) -> None:
         """Wait until a running sync, or a running change of the flush marker, has ended.
 
-        A log that is held gets no new entries in the journal, and its earlier ones are released here.
+        A log that is held gets no new entries in the journal, and its earlier ones are cancelled here.
         """
         if self.held:
-            self._shared.journal.releasing(self._directory.name.encode(), self.sync_records)()
+            self._shared.journal.cancelling(self._directory.name.encode(), self.sync_records)()
         with self._sync_lock, self._records_lock:
             self.is_paused = True
 

@@ -7,7 +7,7 @@ from ottla.log.primitives cimport i64
 cdef class Generation:
     cdef public i64 size_bytes, written_bytes
     cdef public list pending
-    cdef public dict unsynced, last, released
+    cdef public dict unsynced, last, cancelled
     cdef public object file_number, tag
 
 

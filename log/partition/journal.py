@@ -1,7 +1,7 @@
 """A data directory's journal: one write and one sync make the small appends of all its logs durable.
 
-It corresponds to BookKeeper's journal; Kafka has none. An append goes to its segment as always, and a copy of its bytes
-becomes an entry here. The segment is synced seconds later. At a start, the entries are written into their segments
+It corresponds to BookKeeper's journal; Kafka has none. An append goes to its segment as always, and its bytes also
+become an entry here. The segment is synced seconds later. At a start, the entries are written into their segments
 again before any log is opened, so recovery need not know of the journal. journal_format.py has the format.
 
 Two files take turns. Each is overwritten in place by one *generation* of entries, so that its syncs need not store a
@@ -15,8 +15,8 @@ new size:
 Invariants:
 
 - Before an entry is added, its segment's name and all earlier bytes of its log are durable or in the journal.
-- Before a segment's bytes are truncated or replaced, or its name is used again, its entries are released durably.
-- The older generation is retired first, since the newer one may release its entries.
+- Before a segment's bytes are truncated or replaced, or its name is used again, its entries are cancelled durably.
+- The older generation is retired first, since the newer one may cancel its entries.
 - The file USED_FILE shows that both files must exist, so their loss is noticed.
 - The journal is never needed for progress. Without room in it, logs are synced in their segments.
 
@@ -89,9 +89,9 @@ class Generation:
         self.size_bytes = self.written_bytes = written_bytes  # with and without ``pending``
         self.pending: list[bytes] = []  # the loop appends whole entries, and ``Journal.commit`` removes them
         self.unsynced: dict[bytes, Callable[[], object]] = {}  # for each log, the call that syncs its segments
-        # A log has entries here while these differ: ``size_bytes`` after its last entry, and that at its last release.
+        # A log has entries here while these differ: ``size_bytes`` after its last entry, and when they were cancelled.
         self.last: dict[bytes, int] = {}
-        self.released: dict[bytes, int] = {}
+        self.cancelled: dict[bytes, int] = {}
 
 
 class Journal:
@@ -155,7 +155,7 @@ class Journal:
             if self._storage.exists(path := self._disk.path / name):
                 self._storage.drop_cached(path)  # new frames must follow what the disk has
                 self._files[number] = self._storage.open(path)
-                self._files[number].sync()  # a killed process may have left a release or a retirement unsynced
+                self._files[number].sync()  # a killed process may have left a cancellation or a retirement unsynced
         if self._files:
             self._storage.sync_directory(self._disk.path)
         return read_frames(self._storage, self._disk.path)
@@ -251,7 +251,7 @@ class Journal:
 
     def has_entries(self, name: bytes) -> bool:
         """Return whether a start would write into this log's segments."""
-        return any(each.last.get(name) != each.released.get(name) for each in self._generations())
+        return any(each.last.get(name) != each.cancelled.get(name) for each in self._generations())
 
     def _generations(self) -> list[Generation]:
         current, sealed = self._current, self._sealed
@@ -263,7 +263,7 @@ class Journal:
             if (sync := generation.unsynced.get(name)) is not None:
                 sync()
 
-    def releasing(
+    def cancelling(
         self, name: bytes, sync: Callable[[], object], base: Offset = ALL_SEGMENTS, position: int = 0
     ) -> Callable[[], None]:
         """Return a blocking call that cancels a log's present entries, after ``sync`` has made them needless.
@@ -271,11 +271,11 @@ class Journal:
         They must all end at or before this position, so nothing may be added between reading it and this call.
         """
         seen = [
-            (each, each.last[name]) for each in self._generations() if each.last.get(name) != each.released.get(name)
+            (each, each.last[name]) for each in self._generations() if each.last.get(name) != each.cancelled.get(name)
         ]
-        return partial(self._release, name, seen, sync, base, position)
+        return partial(self._cancel, name, seen, sync, base, position)
 
-    def _release(
+    def _cancel(
         self, name: bytes, seen: list[tuple[Generation, int]], sync: Callable[[], object], base: Offset, position: int
     ) -> None:
         if not seen:
@@ -283,11 +283,11 @@ class Journal:
         sync()
         with self._lock:
             # Otherwise the log may have been truncated meanwhile, so that the position covers newer entries.
-            if any(each in self._generations() and each.released.get(name, 0) < last for each, last in seen):
+            if any(each in self._generations() and each.cancelled.get(name, 0) < last for each, last in seen):
                 self._current.pending.append(ENTRY.pack(base, position, 0, len(name)) + name)
                 self._commit()
                 for generation, last in seen:
-                    generation.released[name] = max(last, generation.released.get(name, 0))
+                    generation.cancelled[name] = max(last, generation.cancelled.get(name, 0))
 
     # --- generations --------------------------------------------------------------------------------------------------
 

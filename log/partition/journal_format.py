@@ -5,7 +5,7 @@ A file has the frames of one generation from its start, and then at least a sect
     frame  | "J" | generation: u64 | nonce: 8 bytes | size of the entries: u32 | CRC-32C: u32 | entries... | FRAME_END |
     entry  | segment's base offset: i64 | position: u32 | size: u32 | name's size: u8 | name | bytes of the segment |
 
-The name is that of a partition's directory. An entry without bytes is a *release*: it cancels the earlier entries of
+The name is that of a partition's directory. An entry without bytes is a *cancellation* of the earlier entries of
 this name that end at or before its position. The nonce is random, so that no record can pass for a frame.
 
 A frame is written over zeros, and synced before the next one. So a power cut can tear only the last frame, which then

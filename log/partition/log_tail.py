@@ -34,7 +34,7 @@ class LogTail:
         self._segments = segments
         self._durability = durability
         self._sync_records = durability.sync_records
-        # Where the last commit has ended, and copies of the appends since then, unless they are too large.
+        # Where the last commit has ended, and the bytes of the appends since then, unless they are too large.
         self._segment: Segment | None = None
         self._position = 0
         self._parts: list[bytes] = []

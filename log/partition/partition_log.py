@@ -22,7 +22,7 @@ Invariants:
 - log_start_offset <= log_end_offset, and recovery_point <= log_end_offset.
 - Each segment starts where the previous one ends. The last one is the active segment, and only it is appended to.
 - An append records a new leader epoch first, then writes the batch, and then updates the state in memory.
-- Truncation releases the log's entries in the journal and lowers the recovery point before it removes data. Then it
+- Truncation cancels the log's entries in the journal and lowers the recovery point before it removes data. Then it
   rebuilds the producer state if necessary.
 
 Methods run on the event loop's thread and wait only for the page cache, unless they are documented as blocking. Reads
@@ -687,12 +687,12 @@ class PartitionLog:
     def prepare_truncation(self, offset: Offset | None) -> Callable[[], None] | None:
         """Return the next slow step of a truncation, to be run in an executor beforehand, or None if none is left.
 
-        A step releases entries of the journal, rebuilds the producer state, or writes the checkpoint. ``offset`` is the
+        A step cancels entries of the journal, rebuilds the producer state, or writes the checkpoint. ``offset`` is the
         argument for ``truncate_to``, or None for ``truncate_fully_and_start_at``. Call ``end_truncation`` afterwards in
         any case. This method and the steps raise StorageFull and StorageFailed.
         """
         if self.is_journaled and (offset is None or offset < self.log_end_offset):
-            return self.releasing()
+            return self.cancelling()
         if offset is None or offset < self.local_start_offset:
             offset = Offset(0)
         elif offset < self.log_end_offset:
@@ -708,10 +708,10 @@ class PartitionLog:
         """Whether the journal has entries of this log, which a start would write into its segments."""
         return self.tail.journal.has_entries(self.tail.name)
 
-    def releasing(self) -> Callable[[], None]:
+    def cancelling(self) -> Callable[[], None]:
         """Return a blocking call that cancels the log's present entries in the journal. It raises as ``sync`` does."""
         tail, active = self.tail, self._segments.active
-        return tail.journal.releasing(tail.name, self._durability.sync_records, active.base_offset, active.size_bytes)
+        return tail.journal.cancelling(tail.name, self._durability.sync_records, active.base_offset, active.size_bytes)
 
     def _has_long_replay(self, end: Offset) -> bool:
         if not self._producers.holds_from(end) or (self._replay is not None and self._replay.end == end):
@@ -967,7 +967,7 @@ class PartitionLog:
         self.latest_epoch, self._saved_epoch, self._is_clean = self._epochs.cache.latest, -1, False
 
     def _begin_cut(self) -> None:
-        self.releasing()()
+        self.cancelling()()
         self.cuts += 1
         self.recent.clear()
         self._swap.forget()
@@ -1090,7 +1090,7 @@ class PartitionLog:
     def prepare_swap(self, old: Sequence[Segment], new: Segment) -> bool:
         """Prepare to replace the segments ``old`` by the synced segment ``new``.
 
-        The journal must have no entries of ``old``; see ``releasing``.
+        The journal must have no entries of ``old``; see ``cancelling``.
         Returns False, with no change, if ``old`` is no longer in the log as it was. Once the directory is synced, the
         replacement takes place even after a crash.
         """

@@ -45,7 +45,7 @@ from .restart_points import (
     write_restart_points,
 )
 
-REFETCH = "move the directory aside to refetch the replica. Keep it: it may have the last copy of records"
+REFETCH = "move the directory aside to refetch the replica. Keep it: it may have records that no other node has"
 
 BASE_OFFSET_DIGITS = 20
 BESIDE_A_SEGMENT = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, TXN_CRC_SUFFIX)

@@ -99,8 +99,8 @@ class Segment:
     segment's start: a bad index costs time, never a record.
 
     ``arrived_ms`` is when the last batch reached this replica, by the node's clock. It is stored as the modification
-    time of the file. Every write sets that, so a crash cannot lose it, and ``store_arrival`` corrects it after a copy
-    or if the machine's clock is wrong. A copy by other programs can only make it later, which deletes nothing early.
+    time of the file. Every write sets that, so a crash cannot lose it, and ``store_arrival`` corrects it after a move
+    or if the machine's clock is wrong. Copying it by hand can only make it later, which deletes nothing early.
     """
 
     def __init__(

@@ -68,7 +68,7 @@ class AlterUsersRequest(Message, tag="alter_users"):
 
     changes: Annotated[tuple[UserChange, ...], msgspec.Meta(max_length=AT_ONCE)]
     change_id: ChangeId = ""
-    by_mirror: bool = False  # a standby lets only its mirror change what that has copied
+    by_mirror: bool = False  # a standby cluster lets only its mirror change what that has copied
 
 
 class UserFailure(Message):

@@ -421,12 +421,12 @@ class RaftTransport(BarrierTransport):
             raise HandshakeRefused(
                 DIRECTORY_COPIED,
                 f"two processes run as node {peer.node_id}, on copies of one data directory; one is at "
-                f"{peer.host}:{peer.port}. Neither votes until you stop the one on the copy.",
+                f"{peer.host}:{peer.port}. Neither votes until you stop the one on the clone.",
             )
         if acknowledged is not None and self._has_forgotten(acknowledged):
             raise HandshakeRefused(
                 LOG_WENT_BACK,
-                f"node {self._local.node_id} lacks entries that it has acknowledged. It runs on an old copy of its "
+                f"node {self._local.node_id} lacks entries that it has acknowledged. It runs on an old snapshot of its "
                 "disk, or the disk has lost synced data. It does not vote until it has the entries again.",
             )
 

@@ -152,7 +152,7 @@ class Segments:
             if error.errno not in NO_SPACE:
                 raise
             self._storage.remove(temporary)
-            log.warning(f"the disk has no room for a copy of {segment.path}, so the file is used as it is")
+            log.warning(f"the disk has no room to rewrite {segment.path}, so the file is used as it is")
             return
         self._storage.replace(temporary, segment.path)
         segment.file.close()

@@ -357,7 +357,7 @@ class _ClusterLayout:
 
     def _can_take(self, broker: BrokerId, key: TopicIdPartition, reason: MoveReason) -> bool:
         size = self._facts.sizes.get(key, 0)
-        # A user's topic can be of any size, and copies that nobody has asked for must not fill a disk.
+        # A user's topic can be of any size, and replicas that nobody has asked for must not fill a disk.
         is_limited = reason == "replication" and key.topic_id not in self._internal and size >= SMALL_BYTES
         return self._has_space(broker, size, "disk" if is_limited else reason)
 

@@ -222,7 +222,7 @@ def _check_identities(responses: Mapping[str, BootstrapResponse]) -> Refuse | No
     if len(set(directories)) < len(directories):
         return Refuse(
             JOIN_MISMATCH,
-            "two nodes have the same directory id, because a data directory was copied. Move the copy aside.",
+            "two nodes have the same directory id, because a data directory was copied. Move the clone aside.",
         )
     return None
 

@@ -74,7 +74,7 @@ class ObserverSnapshots:
             try:
                 await self.save()
             except OSError as problem:  # the node itself does not need the copy
-                log.warning(f"the disk has no new copy of the metadata: {problem}")
+                log.warning(f"the disk has no new snapshot of the metadata: {problem}")
             await self._sleep(INTERVAL_S)
 
     async def newest(self) -> EntryId:
@@ -101,7 +101,7 @@ class ObserverSnapshots:
         try:
             found = read_copy(self._directory, self._storage, self._cluster_id)
         except SnapshotDamaged as damage:
-            log.warning(f"the copy of the metadata is damaged, and will be replaced: {damage}")
+            log.warning(f"the snapshot of the metadata is damaged, and will be replaced: {damage}")
             found = None
         return NOTHING if found is None else EntryId(found.id.index, found.id.term)
 

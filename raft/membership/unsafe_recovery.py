@@ -129,7 +129,7 @@ def _inherit(directory: LockedDirectory, name: str, recoverable: RecoverableStat
         recoverable.restore(copy.state)
         return _End(EntryId(copy.id.index, copy.id.term), copy.id.term)
     if not storage.exists(home / "wal"):
-        raise SnapshotDamaged(f"{home} has neither a log nor a copy of the metadata")
+        raise SnapshotDamaged(f"{home} has neither a log nor a snapshot of the metadata")
     opened = open_log(home / "wal", storage, SnapshotStore(home / "snapshots", storage, name))
     with closing(opened.wal):
         begins = 0

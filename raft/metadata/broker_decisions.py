@@ -304,7 +304,7 @@ def _lost_everything(body: RegisterBroker) -> bool:
     return isinstance(body, EarlyRegistration) and body.quarantined
 
 
-class _Copy(NamedTuple):
+class _ReplicaReport(NamedTuple):
     """What a restarted broker's registration says about its replica of one partition."""
 
     intact: bool
@@ -321,30 +321,30 @@ def _come_back(context: DecisionContext, old: Broker, body: RegisterBroker, brok
     damaged = set(body.damaged)
     offline = set(body.offline)
 
-    def copy_of(key: TopicIdPartition) -> _Copy:
+    def report_of(key: TopicIdPartition) -> _ReplicaReport:
         is_intact = not in_ranges(unsynced, key) if is_intact_by_default else key in intact
-        return _Copy(is_intact, key in damaged, key in offline)
+        return _ReplicaReport(is_intact, key in damaged, key in offline)
 
-    def step(copy: _Copy, partition: Partition, rules: Rules) -> ElectionResult:
-        unclean = other_disk or (body.unclean and not copy.intact) or body.broker_id in partition.offline
-        if not unclean and not copy.damaged:
+    def step(report: _ReplicaReport, partition: Partition, rules: Rules) -> ElectionResult:
+        unclean = other_disk or (body.unclean and not report.intact) or body.broker_id in partition.offline
+        if not unclean and not report.damaged:
             return without(partition, {body.broker_id}, brokers, rules)
-        keeps = same_data and not copy.damaged
+        keeps = same_data and not report.damaged
         return without_unclean(partition, body.broker_id, brokers, rules, keeps_last_known=keeps)
 
-    def step_with_offline(copy: _Copy, partition: Partition, rules: Rules) -> ElectionResult:
+    def step_with_offline(report: _ReplicaReport, partition: Partition, rules: Rules) -> ElectionResult:
         """Apply ``step`` after marking the broker's replica as online or offline, as its registration reports."""
-        if copy.offline == (body.broker_id in partition.offline):
-            return step(copy, partition, rules)
-        unable = {*partition.offline, body.broker_id} if copy.offline else {*partition.offline} - {body.broker_id}
+        if report.offline == (body.broker_id in partition.offline):
+            return step(report, partition, rules)
+        unable = {*partition.offline, body.broker_id} if report.offline else {*partition.offline} - {body.broker_id}
         marked = replace(partition, offline=tuple(member for member in partition.replicas if member in unable))
-        state, elected_from = step(copy, marked, rules)
+        state, elected_from = step(report, marked, rules)
         return ElectionResult(
             replace(state, partition_epoch=PartitionEpoch(partition.partition_epoch + 1)), elected_from
         )
 
-    trait = copy_of if intact or unsynced or damaged or offline else None
-    default = _Copy(is_intact_by_default, damaged=False, offline=False)
+    trait = report_of if intact or unsynced or damaged or offline else None
+    default = _ReplicaReport(is_intact_by_default, damaged=False, offline=False)
     return moved_each(context, body.broker_id, default, trait, step_with_offline)
 
 

@@ -42,7 +42,7 @@ STAMP_TRASH_LEVEL = 7
 TOMBSTONE_HOLDS_LEVEL = 7
 """Before a compaction, a replica asks the group coordinators which tombstones are unread."""
 ANCESTRY_LEVEL = 7
-"""The origin of a copy has the timelines of the topic that it was copied from."""
+"""A restored or mirrored topic has the timelines of its ancestor."""
 GROWTH_OFFSETS_LEVEL = 7
 """The command that adds partitions has the end offsets of the existing ones."""
 KEY_STATES_LEVEL = 7

@@ -771,20 +771,20 @@ def stored_tail(image: MetadataImage) -> tuple[LongArray | Site, ...]:
     origins, truncations, trash = image.origins, image.truncations, image.trash
     count = 4 if image.site.version else 3 if trash else 2 if origins or truncations else 0
     return (
-        LongArray(len(origins), ((each, _stored_origin(origins[each])) for each in _sorted_later(origins))),
+        LongArray(len(origins), ((each, _stored_ancestor(origins[each])) for each in _sorted_later(origins))),
         LongArray(len(truncations), ((each, sorted(truncations[each].items())) for each in _sorted_later(truncations))),
         LongArray(len(trash), (_stored_entry(trash[each]) for each in _sorted_later(trash))),
         image.site,
     )[:count]
 
 
-def _stored_origin(origin: TopicOrigin | None) -> object:
+def _stored_ancestor(origin: TopicOrigin | None) -> object:
     """Leave out a missing descent, so that the digest below feature level 7 is that of release 0.5.0."""
     return msgspec.structs.astuple(origin)[:-1] if origin and origin.descent is None else origin
 
 
 def _stored_entry(entry: TrashEntry) -> tuple[object, ...]:
-    return *msgspec.structs.astuple(entry)[:-1], _stored_origin(entry.origin)
+    return *msgspec.structs.astuple(entry)[:-1], _stored_ancestor(entry.origin)
 
 
 def _sorted_later(keys: Iterable[TopicId]) -> Iterator[TopicId]:

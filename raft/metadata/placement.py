@@ -32,10 +32,10 @@ def load_of(partitions: Iterable[tuple[BrokerId, ...]]) -> Load:
     return Load(Counter(map(itemgetter(0), lists)), Counter(chain.from_iterable(lists)))
 
 
-def factor_of_copy(factor: int, machines: int, *, gains_replicas: bool = False) -> int | None:
+def inherited_factor(factor: int, machines: int, *, gains_replicas: bool = False) -> int | None:
     """Return the replication factor for a topic that is created again, such as by a restore. None is the default.
 
-    A factor that only the size of a small cluster dictates is nobody's choice, so such a copy gains replicas later.
+    A factor that only the size of a small cluster dictates is nobody's choice, so such a topic gains replicas later.
     """
     if gains_replicas or machines < min(factor, DEFAULT_REPLICATION_FACTOR):
         return None

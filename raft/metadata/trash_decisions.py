@@ -57,8 +57,8 @@ def being_undeleted(image: MetadataImage) -> set[TopicId]:
     return {each.topic_id for each in marks if each is not None}
 
 
-def origin_after(image: MetadataImage, entry: TrashEntry, ends: tuple[int, ...], *, is_complete: bool) -> TopicOrigin:
-    """Return the origin of a topic that continues this deleted one at ``ends``."""
+def ancestor_after(image: MetadataImage, entry: TrashEntry, ends: tuple[int, ...], *, is_complete: bool) -> TopicOrigin:
+    """Return the ancestor of a topic that continues this deleted one at ``ends``."""
     generation = 1 if entry.origin is None else entry.origin.generation + 1
     origin = TopicOrigin(image.cluster_id or "", entry.topic.topic_id, ends, generation=generation)
     descent = Descent(ancestry_of(entry.topic.topic_id, entry.origin, entry.topic.growths).inherited(), "undelete")

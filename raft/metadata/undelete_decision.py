@@ -10,11 +10,11 @@ from .events import OriginChanged, TopicCreated
 from .image import MetadataImage, Partition
 from .mirror_decisions import refuse_new_topic
 from .topic_decisions import create_topic
-from .trash_decisions import being_undeleted, is_in_trash, origin_after
+from .trash_decisions import ancestor_after, being_undeleted, is_in_trash
 
 
 def undelete_topic(context: DecisionContext, body: UndeleteTopic) -> Decision:
-    """Create the topic with its origin. Only replicas that have all committed records are in sync."""
+    """Create the topic with its ancestor. Only replicas that have all committed records are in sync."""
     image = context.image
     if body.topic_id in image.topic_names:
         return create_topic(context, CreateTopic(body.name, body.topic_id, level=body.level))
@@ -40,7 +40,7 @@ def undelete_topic(context: DecisionContext, body: UndeleteTopic) -> Decision:
     # The logs keep their epochs, and so the new leaders need higher ones.
     epoch = max(created.topic.partitions[0].leader_epoch, *(each.leader_epoch + 1 for each in old))
     partitions = tuple(_continued(image, state, isr, epoch) for state, isr in zip(old, in_sync, strict=True))
-    origin = origin_after(image, entry, body.ends, is_complete=True)
+    origin = ancestor_after(image, entry, body.ends, is_complete=True)
     topic = replace(created.topic, partitions=partitions)
     return Decision([TopicCreated(topic), OriginChanged(body.topic_id, origin)], decision.result)
 

@@ -80,10 +80,10 @@ async def trim(call: Call) -> Finish:
             is_refused = results and results[index].error and not results[index].error.retriable
             if not is_refused and replica.log.log_start_offset > start:
                 name = replica.name.topic
-                is_copy = replica.log.config.is_restoring or bool(
+                is_restored_or_mirrored = replica.log.config.is_restoring or bool(
                     (it := manager.image.topics.get(name)) and it.mirror_writer
                 )
-                is_routine = is_copy or is_trimmed_by_reader(name, manager.image.topics)
+                is_routine = is_restored_or_mirrored or is_trimmed_by_reader(name, manager.image.topics)
                 old, new = topics.setdefault((name, is_routine), ({}, {}))
                 old[replica.name], new[replica.name] = start, replica.log.log_start_offset
         for (name, is_routine), (old, new) in topics.items():

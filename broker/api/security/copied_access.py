@@ -1,4 +1,4 @@
-"""Refuses the changes of users, permissions, tokens and quotas that a standby's mirror would overwrite."""
+"""Refuses the changes of users, permissions, tokens and quotas that a standby cluster's mirror would overwrite."""
 
 from collections.abc import Awaitable, Callable, Iterator
 
@@ -25,7 +25,7 @@ ReadMirror = Callable[[str], Awaitable[MirrorState]]
 
 
 async def refuse_if_copied(request: Change, image: MetadataImage, read_mirror: ReadMirror) -> None:
-    """Raise ApiError if this cluster is a standby, and its mirror would undo the change."""
+    """Raise ApiError if this cluster is a standby cluster, and its mirror would undo the change."""
     # The requests of the previous release's mirrors lack ``by_mirror``.
     if request.by_mirror or image.site.role != "standby" or level_to_use(image) < REVOCATION_LEVEL:
         return
@@ -33,12 +33,13 @@ async def refuse_if_copied(request: Change, image: MetadataImage, read_mirror: R
         state = await read_mirror(image.site.mirror)
     except OttlaError as error:
         raise ApiError(
-            ErrorCode.REQUEST_TIMED_OUT, f"the state of this standby's mirror is unknown: {error}"
+            ErrorCode.REQUEST_TIMED_OUT, f"the state of this standby cluster's mirror is unknown: {error}"
         ) from error
     if not state.promoted and (what := next(_copied(request, image.security, state), None)):
         primary = ",".join(image.site.peer_servers)
         reason = (
-            f"this standby copies {what} from its primary, so the mirror would undo the change; make it at {primary}"
+            f"this standby cluster copies {what} from its primary, so the mirror would undo the change; "
+            f"make it at {primary}"
         )
         raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
 

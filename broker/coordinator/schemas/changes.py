@@ -109,8 +109,8 @@ def register(
         return _import(table, subject, schema, wanted, "IMPORT" if validate_only else mode)
     if mode != "READWRITE":
         hint = (
-            "Schemas need ids here. While a mirror runs, add them in its source. If neither a mirror nor a copy runs: "
-            "ottla schema set mode=READWRITE"
+            "Schemas need ids here. While a mirror runs, add them in its source. If no schemas are being "
+            "copied: ottla schema set mode=READWRITE"
         )
         raise RegistryError(42205, f"{subject[:200]} is in mode {mode}", hint if mode == "IMPORT" else "")
     if found:

@@ -37,7 +37,7 @@ Written = asyncio.Future[ErrorCode]
 class CoordinatorBehind(Exception):
     """The transaction has ended, but ``partitions`` have a later epoch of its producer than the coordinator has.
 
-    So the coordinator's log has lost records, in an unclean election or on a disk that was restored from a copy.
+    So the coordinator's log has lost records, in an unclean election or on a disk that was restored from a snapshot.
     """
 
     def __init__(self, partitions: Iterable[TopicPartition]) -> None:

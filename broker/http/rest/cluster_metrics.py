@@ -108,7 +108,7 @@ _NO_SAMPLE = ClusterSample(
 
 
 class _ChangedTopics(dict[str, TopicSample]):
-    """Copies of the topics of the sample before, which are made when they are first needed."""
+    """The topics of the sample before, each of which is copied when it is first needed."""
 
     def __init__(self, before: ClusterSample) -> None:
         self._before = before.topics

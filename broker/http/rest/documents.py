@@ -332,7 +332,7 @@ class TrashRow(msgspec.Struct, kw_only=True):
     """An item of the trash. ``reason`` is deleted, trimmed or retention, and ``undo`` the command that undeletes it.
 
     ``records`` counts offsets, ``bytes`` counts all replicas, and ``problem`` says what an undelete would lack. Both
-    figures lack the copies of the ``silent_nodes``.
+    figures lack the replicas of the ``silent_nodes``.
     """
 
     topic: str

@@ -143,7 +143,7 @@ def _configs(configs: tuple[requests.CreatableTopicConfig, ...]) -> dict[str, st
     missing = [config.name for config in configs if config.value is None]
     if missing:
         raise ApiError(ErrorCode.INVALID_CONFIG, f"{', '.join(missing)} has no value")
-    if any(config.name == OWNER for config in configs):  # the copy of an owned topic is not the owner's
+    if any(config.name == OWNER for config in configs):  # a topic that is copied from an owned one is not the owner's
         raise ApiError(ErrorCode.INVALID_CONFIG, f"{OWNER} is read-only for Kafka's clients")
     return {config.name: config.value for config in configs if config.value is not None}
 

@@ -38,7 +38,7 @@ class AlterUsers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="A
 
 
 class UserChange2(UserChange, frozen=True, forbid_unknown_fields=True):
-    """A change to one user. A copy of another cluster's user has its ``user_id``; other new users get an unused one."""
+    """A change to one user. One that is copied from another cluster keeps its ``user_id``; others get a new one."""
 
     keeps_tokens: bool = False
     user_id: Annotated[int, msgspec.Meta(ge=0)] | None = None

@@ -511,15 +511,15 @@ def test_the_entries_of_a_log_that_is_not_opened_are_synced_before_they_are_reti
     node.lose_all_unsynced()
 
 
-def test_an_entry_that_is_added_while_a_release_waits_for_its_thread_stays() -> None:
+def test_an_entry_that_is_added_while_a_cancellation_waits_for_its_thread_stays() -> None:
     node = a_journaling_node()
-    release = node.log().releasing()
+    cancel = node.log().cancelling()
     node.write()
-    release()
+    cancel()
     assert node.log().is_journaled
 
 
-def test_a_release_that_a_truncation_has_overtaken_cancels_no_newer_entries() -> None:
+def test_a_cancellation_that_a_truncation_has_overtaken_cancels_no_newer_entries() -> None:
     node = a_journaling_node()
     node.write(value=bytes(1000))
     log, active = node.log(), node.log().active_segment
@@ -530,7 +530,7 @@ def test_a_release_that_a_truncation_has_overtaken_cancels_no_newer_entries() ->
         for _ in range(2):
             node.write(value=b"new")
 
-    node.journal.releasing(log.tail.name, meanwhile, active.base_offset, active.size_bytes)()
+    node.journal.cancelling(log.tail.name, meanwhile, active.base_offset, active.size_bytes)()
     node.lose_all_unsynced()
 
 
@@ -547,7 +547,7 @@ def test_a_directory_that_was_absent_in_the_last_run_may_have_torn_tails(is_brok
     assert [manager.power_was_lost for manager in logs.managers] == [False, True]
 
 
-def test_a_start_syncs_a_release_that_a_killed_process_has_left() -> None:
+def test_a_start_syncs_a_cancellation_that_a_killed_process_has_left() -> None:
     node = a_journaling_node()
     node.journal.seal()
     node.storage.on_wait = lambda operation, path: path == JOURNAL and pytest.fail("killed before the sync")

@@ -11,7 +11,7 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.feature_levels import DEFAULT_FACTOR_LEVEL
 from ottla.raft.metadata.image_codec import decode_image, encode_image
-from ottla.raft.metadata.placement import factor_of_copy
+from ottla.raft.metadata.placement import inherited_factor
 
 from .planned_cluster import GB, LONG, Cluster
 
@@ -153,4 +153,4 @@ def test_repairs_and_internal_topics_come_first_and_few_copies_run_at_once(clust
     [(1, 1, True, None), (1, 3, True, None), (1, 3, False, 1), (2, 2, False, 2), (3, 2, False, None), (5, 4, False, 4)],
 )
 def test_a_copy_keeps_only_a_chosen_factor(factor, machines, gains_replicas, expected):
-    assert factor_of_copy(factor, machines, gains_replicas=gains_replicas) == expected
+    assert inherited_factor(factor, machines, gains_replicas=gains_replicas) == expected

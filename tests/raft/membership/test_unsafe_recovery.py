@@ -141,7 +141,7 @@ def test_a_second_recovery_continues_from_the_first() -> None:
 def test_a_node_without_metadata_begins_nothing() -> None:
     storage = CrashingStorage()
     node(storage, lambda directory: b"")
-    with pytest.raises(SnapshotDamaged, match="neither a log nor a copy"):
+    with pytest.raises(SnapshotDamaged, match="neither a log nor a snapshot"):
         unsafe_recovery.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
     assert opened(storage).identity.generation == FIRST_GENERATION
 
