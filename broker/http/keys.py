@@ -185,12 +185,11 @@ class KeyHandlers:
         topic = await self._current_topic(client, request.match_info["topic"])
         assert topic.topic_id is not None
         record, warning = await _encoded(client, topic.name, key, given)
-        is_murmur2 = bool(match or none_match or (given and given.body.partitioner)) or self._is_indexed(topic.name)
         partition = key_partition(key, len(topic.partitions))
         tags = _ETags(topic.topic_id, self._image().truncations_of(topic.topic_id, partition))
         if record.key not in (None, key) or record.partition not in (None, partition):
             raise _invalid("the body has another key or partition than the path; leave them out")
-        by_crc32 = None if is_murmur2 else (await formats_of(client).placement(topic.name)).other_partition(key)
+        by_crc32 = None if match or none_match else await self._crc32_partition(client, topic.name, key, given)
         record = record._replace(key=key, partition=by_crc32)
         try:
             if match or none_match:
@@ -207,9 +206,12 @@ class KeyHandlers:
         shown = with_warning(position(stored), warning, None if by_crc32 is None else BY_CRC32)
         return _tagged(json_response(shown), tags.of(stored.offset))
 
-    def _is_indexed(self, name: str) -> bool:
+    async def _crc32_partition(self, client: Client, name: str, key: bytes, given: Posted | None) -> int | None:
+        """Return a key's partition if librdkafka has put it into another one than murmur2. An index needs murmur2."""
         topic = self._image().topics.get(name)
-        return topic is not None and is_indexed(topic.configs)
+        if (given and given.body.partitioner) or (topic and is_indexed(topic.configs)):
+            return None
+        return (await formats_of(client).placement(name)).other_partition(key)
 
     async def _current_topic(self, client: Client, name: str) -> TopicMetadata:
         """Return a topic's metadata. That needs a request only if the client's cache and this node disagree."""

@@ -213,7 +213,8 @@ class LogDirectories:
         managers: list[LogManager] = []
         returned: list[LogManager] = []
         broken: dict[Path, str] = {}
-        recent_budget, lacks_space = RecentBudget(), False
+        errors: list[OSError] = []
+        recent_budget = RecentBudget()
         for path in paths:
             try:
                 manager = LogManager(
@@ -231,7 +232,7 @@ class LogDirectories:
                 directory_id, was_damaged = claim(storage, path, owner, clock.now_ms())
             except OSError as error:
                 broken[path] = error.strerror or str(error)
-                lacks_space |= isinstance(error, NoSpaceToReplay)
+                errors.append(error)
                 continue
             if was_damaged:
                 manager.damaged_files.append(f"{path / META_FILE}: the file is incomplete")
@@ -245,8 +246,7 @@ class LogDirectories:
                 returned.append(manager)
                 manager.was_absent = True
         if not managers:
-            problems = "; ".join(f"{path}: {problem}" for path, problem in broken.items())
-            raise StorageFull(problems) if lacks_space else StorageFailed(problems)
+            raise _none_opened(broken, errors)
         unopened = {str(path) for path in broken}
         lost = [path for directory_id, path in known.items() if directory_id not in present and path not in unopened]
         kept = {directory_id: path for directory_id, path in known.items() if path in unopened}
@@ -557,6 +557,12 @@ class LogDirectories:
 
 
 Logs = LogManager | LogDirectories
+
+
+def _none_opened(broken: Mapping[Path, str], errors: Sequence[OSError]) -> LogError:
+    problems = "; ".join(f"{path}: {problem}" for path, problem in broken.items())
+    lacks_space = any(isinstance(error, NoSpaceToReplay) for error in errors)
+    return StorageFull(problems) if lacks_space else StorageFailed(problems)
 
 
 def _journaled_in(storage: Storage, in_use: Sequence[Path], path: Path) -> set[bytes] | None:
