@@ -37,14 +37,6 @@ class KeyPlacement(NamedTuple):
         """A partitioner that uses CRC-32 for the keys that have an ``other_partition``, and murmur2 for the others."""
         return partition_for_key(key, count) if self.other_partition(key) is None else crc32_partition(key, count)
 
-    def warning(self, topic: str, key: bytes) -> str:
-        """Describe what happens to a key that has an ``other_partition``, without a remedy."""
-        return (
-            f"Keys of {topic} are partitioned by CRC-32, as by librdkafka, but these records by murmur2, so a key's "
-            f"records lose their order: one key goes to partition {partition_for_key(key, self.partitions)} instead of "
-            f"{self.other_partition(key)}."
-        )
-
 
 class SampledKey(NamedTuple):
     """A sampled key by its CRC-32, and whether its record is in the partition of each partitioner."""
