@@ -217,8 +217,8 @@ class Rebuild:
         assert checkpoint.times is not None
         for subtopology in {task.subtopology for task in replay.tasks}:
             names = {it.number: f"{subtopology} {it.number}" for it in replay.tasks if it.subtopology == subtopology}
-            if replaced.keys() & deployment.changelogs_with_times(subtopology):
-                await deployment.write_times(subtopology, {n: checkpoint.times[name] for n, name in names.items()})
+            # A task whose stores all stay needs its times too: after a seek backwards, its watermark is too late.
+            await deployment.write_times(subtopology, {n: checkpoint.times[name] for n, name in names.items()})
         await self._write(_contents(replay, replaced, graph.repartition_topics))
         for name in self._stores:  # nothing is left of their entries
             deployment.registry.lineage[name] = StoreEntry(depth=-1)

@@ -289,3 +289,26 @@ async def test_a_replaced_changelog_gains_replicas_unless_their_number_was_chose
     [after] = [each for each in await site.admin.list_topics(current=True) if each.name == before.name]
     assert after.topic_id != before.topic_id
     assert {each.gains_replicas for each in after.partitions} == {not is_chosen}
+
+
+@on_a_site
+async def test_records_that_a_seek_repeats_are_not_late(site):
+    """The task that reads the input keeps its table, but must forget the watermark that it has saved there."""
+
+    def app():
+        app = App("shop")
+        prices = app.stream("prices", key=str, value=int).key_by(lambda _: "tea", key=str).table("current")
+        bills = app.stream("orders", key=str, value=int).join(prices, operator.mul)
+        windows = bills.key_by(lambda _: "all", key=str, value=int).window(tumbling("10s", grace=0))
+        windows.reduce("sums", operator.add, value=int).final().to("final")
+        return app
+
+    await site.topics("prices", "orders", "final")
+    await site.send("prices", ("tea", 1, 0))
+    await site.send("orders", ("tea", 1, 1), ("tea", 10, 11), ("tea", 100, 12), ("tea", 0, 25))
+    await site.run(app())
+    assert await site.values("final") == [1, 110]
+    await site.admin.set_offsets("shop", {("orders", 0): 2})
+    await site.rebuild(app())
+    assert await site.run(app()) == {}
+    assert await site.values("final") == [110]
