@@ -83,6 +83,16 @@ async def partition_offset(
     return result.offset
 
 
+async def offset_at_time(cluster: Cluster, topic_id: str, partition: int, timestamp_ms: int) -> int | None:
+    """Return the first offset of one partition with this timestamp or a later one, if any. Raises OttlaError."""
+    results = await list_offsets(
+        cluster, TopicId(topic_id), [partition], "time", timeout_s=30.0, timestamp_ms=timestamp_ms
+    )
+    if isinstance(result := results[partition], OttlaError):
+        raise result
+    return result.offset
+
+
 async def partition_starts(cluster: Cluster, topic_id: str, partitions: Iterable[int]) -> dict[int, OffsetResult]:
     """Return the earliest offset of each partition, with its removed tombstones. Raises OttlaError."""
     starts = {}

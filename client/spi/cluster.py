@@ -11,7 +11,7 @@ from ..cluster.grants import grants_hint, refused_need
 from ..cluster.metadata import matching
 from ..cluster.moves import Move, OnMove
 from ..cluster.succession import ClusterReplaced
-from ..consume.offsets import partition_offset, partition_starts
+from ..consume.offsets import offset_at_time, partition_offset, partition_starts
 from ..consume.options import check_rack
 from ..group.assignors import Assignment, CooperativeStickyAssignor, TopicPartition
 from ..group.commits import commits_of, fetch_group_commits, partitions_with_offsets
@@ -73,6 +73,7 @@ __all__ = [
     "last_commit",
     "leader_epoch_before",
     "matching",
+    "offset_at_time",
     "partition_offset",
     "partition_starts",
     "partitions_with_offsets",

@@ -61,7 +61,7 @@ class StoreEntry(msgspec.Struct, frozen=True):
     inputs: tuple[str, ...] = ()
     has_new_keys: bool = False
     arguments: tuple[str, ...] = ()
-    timelines: dict[str, str] = {}  # of its own topic and those that feed it, at the last start. See ``divergence``.
+    timelines: dict[str, str] = {}  # of the topics that feed it, at the last start. See ``divergence``.
 
 
 class WorkerEntry(msgspec.Struct, frozen=True):

@@ -5,12 +5,13 @@ The start checks, `ottla streams plan`, `rebuild` and `reset` all judge by this.
 
 import hashlib
 import json
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
+from contextlib import aclosing
 from typing import NamedTuple
 
 from ottla.client import Client, ConfigError
 from ottla.client.spi.cluster import commits_of
-from ottla.client.spi.origins import Ancestry, fetch_ancestry
+from ottla.client.spi.origins import Ancestry, Timeline, fetch_ancestry
 from ottla.client.spi.owners import TopicMetadata
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
@@ -24,7 +25,7 @@ from ..registry.reader import WorkerRegistry
 from ..state.changelog import SAVED, TIMES
 from ..state.store import JOIN
 from ..steps.step import time_keys
-from .divergence import divergence, timeline_digest
+from .divergence import divergence, restored_alone, timeline_digest, unused_since
 from .history import History
 from .lineage import AUXILIARY, Lineage
 from .owners import Ownership
@@ -162,10 +163,11 @@ class Deployment:
         self.release = self.release._replace(identities=identities, timelines=timelines)
         partitions = (each for topic in self.graph.topics for each in self.partitions_of(topic))
         self.positions = {each: self.release.positions(each[0], self.commits.get(each)) for each in partitions}
-        self.diverged = dict(self._divergences(ancestries))
+        self.diverged = {name: error async for name, error in self._divergences(ancestries)}
 
-    def _divergences(self, ancestries: Mapping[str, Ancestry]) -> Iterator[tuple[str, ConfigError]]:
+    async def _divergences(self, ancestries: Mapping[str, Ancestry]) -> AsyncIterator[tuple[str, ConfigError]]:
         """Yield the stores and repartition topics whose records are not those that the committed offsets count on."""
+        has_records: dict[tuple[str, str], bool] = {}
         for (source, _), commit in self.commits.items():
             found = positions_at(commit, {})
             stored = found.stores if source in ancestries else {}
@@ -174,12 +176,35 @@ class Deployment:
                 if position.is_partial:  # that has its own refusal
                     continue
                 if topic in ancestries:
-                    if cause := divergence(position, source, topic, ancestries, self._started[name]):
-                        text = f"{cause}, so stores of {self.graph.app} could lack records, or get them twice."
-                        yield name, ConfigError(text, hint=f"{REBUILD} {self._restore_hint()}")
+                    cause = divergence(position, source, topic, ancestries)
+                    started = self._started[name].get(source, "")
+                    if not cause and (since := unused_since(position, ancestries[source], ancestries[topic], started)):
+                        if (topic, since.id) not in has_records:
+                            has_records[topic, since.id] = await self._has_records(topic, since)
+                        cause = restored_alone(source, topic) * has_records[topic, since.id]
+                    if cause:
+                        text = f"{cause}, so {self.graph.app} could miss records, or handle them twice."
+                        yield name, ConfigError(text, hint=f"{self._remedy(name)} {self._restore_hint()}")
                 # A reset leaves no topic id, and the state of a store that a release has dropped may be deleted.
                 elif position.topic_id and self._was_in_use(name, found):
                     yield name, self._absence(name)
+
+    async def _has_records(self, topic: str, since: Timeline) -> bool:
+        """Whether workers have written to an internal topic in this timeline or later. Tools write only times."""
+        for partition, log in (await self.log_offsets([topic])).items():
+            begin = max(log.start, since.end(partition[1]))
+            async with aclosing(self.history.read(*partition, begin, log.stop)) as batches:
+                async for batch in batches:
+                    if any(key != TIMES for key in batch.keys):
+                        return True
+        return False
+
+    def _remedy(self, name: str) -> str:
+        """Return the advice for a store or repartition topic that does not match the offsets."""
+        if name in self.lineage.stores or self.lineage.stores_with(self.lineage.topics[name]):
+            return REBUILD
+        inputs = " ".join(f"--input {topic}" for topic in self.lineage.inputs_of(name))
+        return f"To handle the input again from an earlier time, run ottla streams reset FILE {inputs} --to @TIME."
 
     def _was_in_use(self, name: str, found: InputPositions) -> bool:
         """Whether the last version had a store or repartition topic. A restore may have left out the registry too."""
@@ -193,7 +218,7 @@ class Deployment:
         return ConfigError(
             f"the {'changelog' if is_store else 'repartition topic'} {topic} was deleted or not restored, so {loss}.",
             hint=f"To lose nothing, run ottla topic undelete {topic}, or restore it from the same backup as the "
-            f"inputs. {REBUILD}",
+            f"inputs. {self._remedy(name)}",
         )
 
     def _restore_hint(self) -> str:
@@ -247,6 +272,11 @@ class Deployment:
     def is_ahead(self, name: str) -> bool:
         """Whether a store has, or may have, records from beyond the group's offsets."""
         return self.has_other_history(name) or any(own.offset > found.offset for _, found, own in self.of(name))
+
+    def returns_with_gap(self, name: str) -> bool:
+        """Whether a store that the last version did not have has missed records since an earlier one filled it."""
+        was_left_out = bool(self.registry.program) and name not in self.release.earlier
+        return was_left_out and self.exists(name) and any(0 < own.offset < at.offset for _, at, own in self.of(name))
 
     def has_other_history(self, name: str) -> bool:
         return name in self.diverged and self.exists(name)
@@ -356,7 +386,7 @@ class Deployment:
         return ""
 
     def entry_of(self, name: str) -> StoreEntry:
-        topics = (self.lineage.topics[name], *self.lineage.sources_of(name))
+        topics = self.lineage.sources_of(name)
         timelines = {topic: it for topic, it in self.release.timelines.items() if topic in topics}
         if name not in self.lineage.stores:
             return StoreEntry(is_newer=name in self._newer, timelines=timelines)

@@ -1,10 +1,11 @@
-"""Decides whether the committed offsets of an application and its internal topics come from the same history.
+"""Decides whether the committed offsets of an application and its internal topics have the same ancestry.
 
-A commit is copied with the topic whose offset it has. Its store positions name the timeline of that topic and the id of
-each internal topic. The rule is: a copy since then that may have lost records must have copied both, at one cut.
+A commit is restored or mirrored with the topic whose offset it has. Its store positions name the timeline of that topic
+and the id of each internal topic. The rule is: a restore or promotion since then that may have lost records must have
+included both topics, at one cut.
 
-A second restore from the same backup brings back a commit that knows nothing of the work since the first one. So the
-worker registry has the timelines with which each internal topic was last started.
+A second restore from the same backup brings back a commit that knows nothing of the work since the first one. So until
+a worker has started with the restored input, the internal topic must also have no record from after that cut.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -19,34 +20,52 @@ def timeline_digest(timeline: Timeline) -> str:
     return digest(timeline.id.partition(".")[0])
 
 
-def divergence(
-    position: StorePosition, source: str, topic: str, ancestries: Mapping[str, Ancestry], started: Mapping[str, str]
-) -> str:
-    """Return why the internal ``topic`` may not match a position that is committed in ``source``, or else "".
-
-    ``started`` has the digests of the timelines at the last start, as far as they are known.
-    """
+def divergence(position: StorePosition, source: str, topic: str, ancestries: Mapping[str, Ancestry]) -> str:
+    """Return why the internal ``topic`` may not match a position that is committed in ``source``, or else ""."""
     of_source, of_topic = ancestries[source], ancestries[topic]
-    is_after_reset = not position.topic_id and not position.offset and len(of_topic.timelines) == 1
-    if is_after_reset and started.get(source) in (None, timeline_digest(of_source.current)):
-        return ""  # the topic was created for this copy of the source
+    if _is_after_reset(position, of_topic):
+        return ""
     later = _since_in_topic(position, of_topic)
     if later is None and len(of_topic.timelines) > 1:
         return f"{topic} is a copy of another topic than the one with which the offsets in {source} were committed"
     if _has_own_loss(later or (), of_source.timelines):
-        return f"{topic} was restored or promoted without {source}"
-    since_start = _after(of_topic, started.get(topic, ""))
-    has_moved_on = since_start is not None and source in started and _after(of_source, started[source]) is None
-    if _has_own_loss(
-        _since_in_source(position, of_source), (since_start or ()) if has_moved_on else of_topic.timelines
-    ):
-        return f"{source} was restored or promoted without {topic}"
+        return restored_alone(topic, source)
+    if _has_own_loss(_since_in_source(position, of_source), of_topic.timelines):
+        return restored_alone(source, topic)
     return ""
+
+
+def restored_alone(topic: str, other: str) -> str:
+    """Return the cause of a refusal."""
+    return f"{topic} was restored or promoted without {other}"
+
+
+def unused_since(position: StorePosition, of_source: Ancestry, of_topic: Ancestry, started: str) -> Timeline | None:
+    """Return the timeline of an internal topic from which on it must have no records to match a position, if any.
+
+    ``started`` is the digest of the source's timeline at the last start, or "" if the worker registry lacks it.
+    """
+    unchecked = _after(of_source, started)
+    later = (each for each in _since_in_source(position, of_source) if unchecked is None or each in unchecked)
+    if not (cuts := {each.cut_ms for each in later if _may_lose(each)}):
+        return None
+    if _is_after_reset(position, of_topic):
+        return of_topic.current
+    return next((each for each in of_topic.timelines if each.cut_ms in cuts), None)
+
+
+def _is_after_reset(position: StorePosition, of_topic: Ancestry) -> bool:
+    """Whether the internal topic was created after the commit."""
+    return not position.topic_id and not position.offset and len(of_topic.timelines) == 1
+
+
+def _may_lose(timeline: Timeline) -> bool:
+    return not timeline.is_lossless and timeline.kind != "mirror"
 
 
 def _has_own_loss(timelines: Iterable[Timeline], others: Iterable[Timeline]) -> bool:
     shared = {each.cut_ms for each in others}
-    return any(not (each.is_lossless or each.kind == "mirror" or each.cut_ms in shared) for each in timelines)
+    return any(_may_lose(each) and each.cut_ms not in shared for each in timelines)
 
 
 def _after(ancestry: Ancestry, timeline: str) -> Collection[Timeline] | None:

@@ -62,6 +62,9 @@ class SharedStorage:
     def layer(self, spec: StoreSpec) -> CommittedEntries:
         return self._file.layer(spec._replace(changelog=f"{spec.changelog} {self._number}"))
 
+    def noted_ms(self, topic: str, topic_id: str) -> int | None:
+        return None
+
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
         return self._file.begin(f"{topic} {self._number}", NO_CHANGELOG)
 
@@ -90,6 +93,9 @@ class CopiedChangelogs:
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         return NO_CHANGELOG
+
+    async def offset_at(self, topic: str, partition: int, time_ms: int) -> int | None:
+        return None
 
     async def read(
         self, topic: str, partition: int, begin: int, end: int

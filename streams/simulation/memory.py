@@ -278,6 +278,9 @@ class MemoryChangelogs:
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         return ChangelogBounds(topic, 0, len(self._topics.logs[topic, partition]))
 
+    async def offset_at(self, topic: str, partition: int, time_ms: int) -> int | None:
+        return None  # these logs lose no records
+
     async def read(
         self, topic: str, partition: int, begin: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:

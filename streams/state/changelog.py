@@ -6,11 +6,11 @@ from functools import partial
 from typing import Protocol
 
 from ottla.client import Client
-from ottla.client.spi.cluster import partition_offset, partition_starts
+from ottla.client.spi.cluster import offset_at_time, partition_offset, partition_starts
 from ottla.client.spi.origins import Ancestry, fetch_ancestry
 
 from ..legacy import idle_watermarks
-from .storage import ChangelogBounds, TaskStorage
+from .storage import CLOCKS_MS, ChangelogBounds, TaskStorage
 from .store import EntryChange, StoreSpec
 
 CHUNK = 2_000
@@ -22,6 +22,9 @@ class Changelogs(Protocol):
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         """Return a changelog partition's start and end offsets, once no transaction before that end is still open."""
+
+    async def offset_at(self, topic: str, partition: int, time_ms: int) -> int | None:
+        """Return the first offset that was written at this time or later, if any."""
 
     def read(
         self, topic: str, partition: int, begin: int, end: int
@@ -56,6 +59,10 @@ class ClusterChangelogs:
         return ChangelogBounds(
             ancestry.current.id, start.offset or 0, end, partition, ancestry, start.removed_below, start.removed_ms
         )
+
+    async def offset_at(self, topic: str, partition: int, time_ms: int) -> int | None:
+        cluster = self._client.cluster
+        return await offset_at_time(cluster, str((await cluster.topic(topic)).topic_id), partition, time_ms)
 
     async def ends(self, topic: str) -> Mapping[int, ChangelogBounds]:
         """Return each partition's log start offset and last stable offset. Raises OttlaError."""
@@ -122,6 +129,11 @@ class StoreRestorer:
         """Apply the changelog up to ``bounds.end``. Stops early if ``is_over`` is set meanwhile. Raises OttlaError."""
         self.bounds = bounds
         if self.position is None:
+            if (noted_ms := self._storage.noted_ms(self.topic, bounds.topic_id)) is not None:
+                newer_from = await changelogs.offset_at(self.topic, self._number, noted_ms + CLOCKS_MS)
+                bounds = bounds._replace(newer_from=newer_from)
+            if self.is_over:
+                return
             self.position = self._storage.begin(self.topic, bounds)
             self.times = self._storage.times(self.topic)
         async for position, records in changelogs.read(self.topic, self._number, self.position, bounds.end):

@@ -22,6 +22,7 @@ class ChangelogBounds(NamedTuple):
     ancestry: Ancestry | None = None
     removed_below: int = 0  # compaction has removed tombstones below this offset, the last one at ``removed_ms``
     removed_ms: int = 0
+    newer_from: int | None = None  # the first offset that was written after the stored state, if that is known
 
     def lacks_tombstones(self, position: int, since_ms: int) -> bool:
         """Whether a store that has been at ``position`` since this time may have missed tombstones."""
@@ -31,7 +32,9 @@ class ChangelogBounds(NamedTuple):
         """Whether a store restored up to ``position`` of the timeline ``topic_id`` can resume from this changelog."""
         valid = self.ancestry.valid_until([(topic_id, 0)], self.partition) if self.ancestry else None
         is_valid = topic_id == self.topic_id or (valid is not None and position <= valid)
-        return is_valid and self.start <= position <= self.end
+        # Otherwise the log was truncated, as by a return to a disk snapshot, and has other records at these offsets.
+        is_unchanged = self.newer_from is None or position <= self.newer_from
+        return is_valid and is_unchanged and self.start <= position <= self.end
 
 
 class TaskStorage(Protocol):
@@ -45,6 +48,9 @@ class TaskStorage(Protocol):
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
         """Return the storage for one store's committed entries."""
+
+    def noted_ms(self, topic: str, topic_id: str) -> int | None:
+        """Return when the stored position in this timeline of a changelog was written, or None if there is none."""
 
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
         """Return the offset from which to restore a changelog. Stored state that does not match it is deleted first."""
@@ -78,6 +84,9 @@ class MemoryStorage:
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
         return MemoryEntries()
+
+    def noted_ms(self, topic: str, topic_id: str) -> int | None:
+        return None
 
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
         return bounds.start

@@ -443,6 +443,10 @@ class TaskFile:
         self.layers.append(layer)
         return layer
 
+    def noted_ms(self, topic: str, topic_id: str) -> int | None:
+        found = self.run("SELECT noted_ms FROM changelogs WHERE topic = ? AND id = ?", (topic, topic_id))
+        return int(found[0][0]) if found else None
+
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
         self._topic_ids[topic] = bounds.topic_id
         for topic_id, position, noted_ms in self.run(

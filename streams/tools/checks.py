@@ -73,11 +73,12 @@ def registry_updates(deployment: Deployment, topics: Container[str]) -> dict[byt
     graph, registry = deployment.graph, deployment.registry
     texts = {name: text for topic in graph.formats if topic in topics for _, name, text in _entries(graph, topic)}
     texts |= {name: spec.meaning for name, spec in graph.stores.items() if spec.changelog in topics}
-    # An acceptance ends when the store is defined in another way, so that it does not cover a later change.
+    # An acceptance ends when the store is defined in another way or left out, so that it covers no later change.
+    digests = {name: deployment.digest(name) for name in deployment.lineage.stores}
     texts |= {
         ACCEPTED + name: ""
-        for name in deployment.lineage.stores
-        if acceptance(deployment, name) not in ("", deployment.digest(name))
+        for name in (*digests, *deployment.release.earlier)
+        if acceptance(deployment, name) not in ("", digests.get(name))
     }
     updates: dict[bytes, object] = {
         STORE + name.encode(): text for name, text in texts.items() if registry.stores.get(name) != text
@@ -100,6 +101,7 @@ CHANGED, MISSING, REFUSED = "changed", "missing", "refused"
 REFUSALS = (CHANGED, MISSING, REFUSED)
 """The changes with which a worker does not start."""
 NO_INPUT = "the application reads no topic."
+LAST_VERSION = "Let the last version handle them."
 START_VALUES_MAX = 1_000
 """A worker decodes so many of the newest records of each changelog at its start, and the others when it needs them."""
 SAMPLE_BYTES = 1 << 20
@@ -155,8 +157,9 @@ class StartChecks:
         self._transactional_id = transactional_id
         self._values_max = values_max
         self._internal = internal_configs(app.graph)
-        # A late or unmatched record must not stop a worker, so its dead letter must be possible from the start.
-        self._outputs = [*app.graph.outputs, *[app.dead_letters] * bool(app.graph.keeping or app.graph.graces_ms)]
+        # A late, unmatched or failed record must not stop a worker, so its dead letter must be possible from the start.
+        has_dead_letters = bool(app.graph.keeping or app.graph.graces_ms) or app.on_error == "dead_letter"
+        self._outputs = [*app.graph.outputs, *[app.dead_letters] * has_dead_letters]
         self._inputs = sorted({*app.graph.topics, *app.graph.global_tables} - {*app.graph.repartition_topics})
         self._topics: dict[str, TopicMetadata] = {}
         self.registry = WorkerRegistry()
@@ -165,7 +168,7 @@ class StartChecks:
         self.present: dict[str, int] = {}
         self.decoded: dict[str, int] = {}
         self.refusals: list[StartRefusal] = []
-        self.warnings: list[tuple[str, str, str]] = []  # what, its name, and the text
+        self.differences: list[str] = []  # from the versions that other workers run
 
     async def run(self) -> None:
         """Run all checks, and collect their findings in ``refusals``. Raises OttlaError if a check cannot be run.
@@ -285,22 +288,16 @@ class StartChecks:
             if error := await self._denial(need):
                 subject = self._subject(need.name) if need.resource_type == "topic" else ("application", self._app.name)
                 self._refuse(*subject, error)
-        dead_letters = self._app.dead_letters
-        if self._app.on_error == "dead_letter" and await self._denial(Need("write", "topic", dead_letters)):
-            text = f"the first dead letter will end the worker, which may not write to {dead_letters}."
-            self.warnings.append(("topic", dead_letters, text))
 
     async def _check_name(self) -> None:
         if self._is_refused(("application", self._app.name)):
             return
         try:
-            differences = await check_program(self._client, self._graph, self.registry)
+            self.differences = await check_program(self._client, self._graph, self.registry)
         except OttlaError as error:
             if error.code != "OTTLA-NAME-IN-USE":
                 raise
             self._refuse("application", self._app.name, error, CHANGED)
-        else:
-            self.warnings += [("application", self._app.name, text) for text in differences]
 
     async def _check_outputs(self) -> None:
         """Refuse output topics that do not exist and cannot be created automatically."""
@@ -332,7 +329,7 @@ class StartChecks:
                 self._refuse("topic", topic, error)
 
     async def _check_settings(self, topic: str) -> None:
-        """Refuse an internal topic with the wrong cleanup policy, and warn if its retention may delete data."""
+        """Refuse an internal topic whose cleanup policy or retention may delete what the application needs."""
         try:
             config = {entry.name: entry.value for entry in await self._client.admin.topic_config(topic)}
         except NotAuthorized:
@@ -341,16 +338,15 @@ class StartChecks:
         is_unlimited = config.get("retention.ms", "-1") == "-1" and config.get("retention.bytes", "-1") == "-1"
         is_deleting = "delete" in policy and not is_unlimited
         if topic in self._graph.changelogs:
-            remedy, is_wrong = "cleanup.policy=compact", is_deleting and "compact" not in policy
+            remedy, is_wrong = "cleanup.policy=compact", is_deleting
             loss = "the values of keys that have not changed for a while"
         else:
-            remedy, is_wrong = "cleanup.policy=delete retention.ms=-1 retention.bytes=-1", "compact" in policy
+            remedy = "cleanup.policy=delete retention.ms=-1 retention.bytes=-1"
+            is_wrong = is_deleting or "compact" in policy
             loss = "records before they are handled"
         text, hint = f"with its settings, {topic} may delete {loss}.", f"Run: ottla topic set {topic} {remedy}"
         if is_wrong:
             self._refuse("topic", topic, ConfigError(text, hint=hint))
-        elif is_deleting:
-            self.warnings.append(("topic", topic, f"{text} {hint}"))
 
     # --- positions and stores ----------------------------------------------------------------------------------------
 
@@ -396,18 +392,27 @@ class StartChecks:
                 self._require_rebuild("store", name, error, REFUSED)
             if not self._is_refused(("store", name)) and deployment.exists(name):
                 await self._check_bypassed_topic(deployment, name)
+        for topic in self._graph.repartition_topics:
+            error = deployment.diverged.get(deployment.lineage.name_of(topic))
+            if error and not deployment.lineage.stores_with(topic):
+                self._refuse("topic", topic, error)
+        for name in sorted({node.name for node in deployment.lineage.nodes} - self._graph.stores.keys()):
+            await self._check_bypassed_topic(deployment, name)
 
-    async def _check_bypassed_topic(self, deployment: Deployment, store: str) -> None:
-        """Refuse a store whose position counts records that are left in the last version's repartition topic."""
-        topic = deployment.bypassed_topic(store)
+    async def _check_bypassed_topic(self, deployment: Deployment, name: str) -> None:
+        """Refuse a store or a join for which records are left in the last version's repartition topic."""
+        topic = deployment.bypassed_topic(name)
         if topic is None or deployment.lineage.name_of(topic) not in deployment.release.earlier:
             return
-        if count := len(await in_flight(deployment, topic)):
-            error = ConfigError(
-                f"the store {store} lacks records in {topic}, which this version does not read: {count}.",
-                hint="Let the last version handle them. Or add them without their results: ottla streams rebuild",
-            )
-            self._require_rebuild("store", store, error, REFUSED)
+        if not (count := len(await in_flight(deployment, topic))):
+            return
+        text, hint = f"lacks records in {topic}, which this version does not read: {count}.", LAST_VERSION
+        if name in self._graph.stores:
+            hint += " Or add them without their results: ottla streams rebuild"
+            self._require_rebuild("store", name, ConfigError(f"the store {name} {text}", hint=hint), REFUSED)
+        else:
+            hint += f" Or give up their results: ottla topic rm {topic}"
+            self._refuse("topic", topic, ConfigError(f"the step {name} {text}", hint=hint))
 
     async def _check_records(self) -> None:
         if not self._is_refused(("application", self._app.name)):

@@ -53,7 +53,6 @@ async def plan(client: Client, app: AppDefinition, *, accepts: bool = False) -> 
     refused = [PlannedChange(each.what, each.name, each.change, str(each.error)) for each in checks.refusals]
     others = _topics(app.graph, checks.registry.program) + await _stores(app.graph, checks)
     others += [] if checks.deployment is None else await _unused_repartition_topics(checks.deployment)
-    others += [PlannedChange(what, name, STAYS, text) for what, name, text in checks.warnings if what == "topic"]
     at_fault = {change[:2] for change in refused}
     return refused + [change for change in others if change[:2] not in at_fault]
 
@@ -126,7 +125,8 @@ def _if_outdated(row: PlannedChange, deployment: Deployment) -> PlannedChange:
 def _behind(row: PlannedChange, deployment: Deployment, lacks: str) -> PlannedChange:
     row = row._replace(outcome=BEGINS_EMPTY if row.change == NEW else HAS_A_GAP)
     if not deployment.lineage.withholds_results(row.name):
-        return row._replace(advice=f"{lacks} {REBUILD}")
+        change = INCOMPLETE if deployment.returns_with_gap(row.name) else row.change
+        return row._replace(change=change, advice=f"{lacks} {REBUILD}")
     advice = f"{lacks} Results that need these records are withheld."
     if replaced := [name for name in deployment.predecessors(row.name) if name in deployment.release.earlier]:
         advice += f" So are those that are open in {', '.join(replaced)}, which it replaces."

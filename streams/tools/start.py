@@ -4,11 +4,9 @@ import asyncio
 import logging
 
 from ottla.client import Client, ConfigError, OttlaError
-from ottla.common.streams_topics import REPARTITION_SUFFIX
 
 from ..registry.formats import WRITE_S
 from ..releases.deployment import Deployment
-from ..releases.handover import count_in_flight
 from ..runtime.app_definition import AppDefinition
 from ..runtime.copartitioning import CopartitionCheck
 from ..runtime.internal_topics import internal_configs
@@ -21,21 +19,20 @@ log = logging.getLogger("ottla.streams")
 async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> tuple[Deployment, CopartitionCheck]:
     """Check that an application can start, and raise the first error.
 
-    If the checks pass, this logs their warnings, claims the internal topics, and stores their formats in the registry.
+    If the checks pass, this claims the internal topics, and stores their formats in the registry.
     """
     checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
     await checks.run()
     for refusal in checks.refusals:
         raise refusal.error
     await _refuse_incomplete(checks)
-    for _, _, text in checks.warnings:
-        log.warning("%s: %s", app.name, text)
+    for text in checks.differences:
+        log.info("%s: %s", app.name, text)
     deployment = checks.deployment
     assert deployment is not None
     for name in deployment.lineage.stores:
         if text := deployment.outdated(name):
             log.warning("The store %s continues. %s", name, text)
-    await _warn_of_unread_topics(deployment)
     await deployment.ownership.claim(client, [*internal_configs(app.graph), *deployment.unused_topics()])
     try:
         async with asyncio.timeout(WRITE_S):
@@ -45,19 +42,6 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
             "The worker registry of %s lacks the stores' types, so a change is not noticed: %r", app.name, error
         )
     return deployment, checks.copartitioning
-
-
-async def _warn_of_unread_topics(deployment: Deployment) -> None:
-    """Warn of records in the last version's repartition topics that this one does not read, as that of a lookup."""
-    for topic in deployment.unused_topics():
-        if (
-            not topic.endswith(REPARTITION_SUFFIX)
-            or deployment.lineage.name_of(topic) not in deployment.release.earlier
-        ):
-            continue
-        if (count := await count_in_flight(deployment, topic)) != "0":
-            text = "This version does not read %s. Records in it that only the last version can handle: %s."
-            log.warning(text, topic, count)
 
 
 async def _refuse_incomplete(checks: StartChecks) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.protocol.ancestry import Ancestry, Timeline
-from ottla.streams.releases.divergence import divergence, timeline_digest
+from ottla.streams.releases.divergence import divergence, timeline_digest, unused_since
 from ottla.streams.releases.positions import StorePosition, digest
 
 POSITION = StorePosition(digest("log"), 5, written_ms=50, timeline=timeline_digest(Timeline("in")))
@@ -37,7 +37,7 @@ def copy(parent, cut_ms=None, kind="restore", *, is_lossless=False):
     ],
 )
 def test_a_copy_that_may_have_lost_records_must_have_both_topics(position, source, changelog, cause):
-    found = divergence(position, "in", "log", {"in": source, "log": changelog}, {})
+    found = divergence(position, "in", "log", {"in": source, "log": changelog})
     assert found.startswith(cause) if cause else not found
 
 
@@ -48,21 +48,22 @@ def restored(*ids):
 
 
 @pytest.mark.parametrize(
-    ("position", "source", "changelog", "started", "is_refused"),
+    ("position", "source", "changelog", "started", "since"),
     [
-        (POSITION, restored("in", "a/1"), restored("log", "x/1"), ("a/1", "x/1"), False),
-        (POSITION, restored("in", "b/1"), restored("log", "x/1"), ("a/1", "x/1"), True),
-        (POSITION, restored("in", "b/1"), restored("log", "x/1", "y/2"), ("a/1", "x/1"), True),
-        (POSITION, restored("in", "b/1"), restored("log", "y/1"), ("a/1", "x/1"), False),
-        (POSITION, restored("in", "a/1", "b/2"), restored("log", "x/1", "y/2"), ("a/1", "x/1"), False),
-        (POSITION, restored("in", "a/1"), restored("log", "x/1"), ("undeleted/1", "log"), False),
-        (POSITION, restored("in", "a/1.real"), restored("log", "x/1.real"), ("a/1.drill", "x/1.drill"), False),
-        (StorePosition("", 0), restored("in", "a/1"), copy("log"), (), False),
-        (StorePosition("", 0), restored("in", "a/1"), copy("log"), ("a/1",), False),
-        (StorePosition("", 0), restored("in", "a/1"), copy("log"), ("in",), True),
+        (POSITION, copy("in"), copy("log"), None, None),
+        (POSITION, restored("in", "a/1"), restored("log", "x/1"), "a/1", None),
+        (POSITION, restored("in", "a/1"), restored("log", "x/1"), None, "x/1"),
+        (POSITION, restored("in", "a/1"), restored("log", "x/1"), "in", "x/1"),
+        (POSITION, restored("in", "b/1"), restored("log", "x/1"), "a/1", "x/1"),
+        (POSITION, restored("in", "b/1"), restored("log", "x/1", "y/2"), "a/1", "x/1"),
+        (POSITION, restored("in", "a/1", "b/2"), restored("log", "x/1", "y/2"), "a/1", None),
+        (POSITION, restored("in", "a/1.real"), restored("log", "x/1.real"), "a/1.drill", None),
+        (StorePosition("", 0), restored("in", "a/1"), copy("log"), None, "log"),
+        (StorePosition("", 0), restored("in", "a/1"), copy("log"), "a/1", None),
+        (StorePosition("", 0), restored("in", "a/1"), copy("log"), "in", "log"),
     ],
 )
-def test_a_changelog_must_not_have_run_with_another_copy_of_its_input(position, source, changelog, started, is_refused):
-    digests = {topic: timeline_digest(Timeline(each)) for topic, each in zip(("in", "log"), started, strict=False)}
-    found = divergence(position, "in", "log", {"in": source, "log": changelog}, digests)
-    assert found == "in was restored or promoted without log" * is_refused
+def test_a_changelog_must_be_unused_until_a_start_with_the_restored_input(position, source, changelog, started, since):
+    assert not divergence(position, "in", "log", {"in": source, "log": changelog})
+    found = unused_since(position, source, changelog, timeline_digest(Timeline(started)) if started else "")
+    assert (found and found.id) == since

@@ -8,7 +8,6 @@ import pytest
 
 from ottla.streams import App
 from ottla.streams.runtime.input_merge import InputMerger
-from ottla.streams.tools import checks
 
 from .sites import on_a_site
 
@@ -55,16 +54,16 @@ async def test_a_store_does_not_continue_without_its_records_in_flight(site, reb
     assert await site.values("sums") == ([11, 21] if rebuilds else [1, 11, 21])
 
 
-@on_a_site
-async def test_records_left_in_a_repartition_topic_without_a_store_are_reported(site, monkeypatch):
-    def bills(is_repartitioned):
-        app = App("shop")
-        orders = app.stream("orders", key=str, value=int)
-        prices = app.table("prices", key=str, value=int)
-        orders = orders.repartition() if is_repartitioned else orders
-        orders.join(prices, operator.mul, name="priced").to("bills")
-        return app
+def bills(is_repartitioned):
+    app = App("shop")
+    orders = app.stream("orders", key=str, value=int)
+    prices = app.table("prices", key=str, value=int)
+    orders = orders.repartition() if is_repartitioned else orders
+    orders.join(prices, operator.mul, name="priced").to("bills")
+    return app
 
+
+async def leave_an_order_in_flight(site, monkeypatch):
     await site.topics("orders", "prices", "bills")
     await site.send("prices", ("tea", 3, 0))
     await site.send("orders", ("tea", 1, 1))
@@ -72,9 +71,27 @@ async def test_records_left_in_a_repartition_topic_without_a_store_are_reported(
         choose = InputMerger._next
         patch.setattr(InputMerger, "_next", lambda self: None if self._channels else choose(self))
         await site.run(bills(True), 3)
-    logged = []
-    monkeypatch.setattr(checks.log, "warning", lambda text, *arguments: logged.append(text % arguments))
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+@on_a_site
+async def test_a_join_does_not_continue_without_its_records_in_flight(site, gives_up, monkeypatch):
+    await leave_an_order_in_flight(site, monkeypatch)
+    assert "ottla topic rm shop-priced-repartition" in await site.refused(bills(False))
+    await (site.admin.delete_topic("shop-priced-repartition") if gives_up else site.run(bills(True), 3))
+    await site.send("orders", ("tea", 10, 2))
     await site.run(bills(False), 3)
-    assert "only the last version can handle: 1." in "".join(logged)
+    assert await site.values("bills") == ([30] if gives_up else [3, 30])
+
+
+@pytest.mark.parametrize("resets", [False, True])
+@on_a_site
+async def test_a_deleted_repartition_topic_without_a_store_is_not_created_again(site, resets, monkeypatch):
+    await leave_an_order_in_flight(site, monkeypatch)
+    await site.admin.delete_topic("shop-priced-repartition")
+    advice = await site.refused(bills(True))
+    assert "ottla topic undelete shop-priced-repartition" in advice
+    assert "ottla streams reset FILE --input orders --to @TIME" in advice
+    await (site.reset(bills(True), 1, "orders") if resets else site.admin.undelete_topic("shop-priced-repartition"))
     await site.run(bills(True), 3)
     assert await site.values("bills") == [3]

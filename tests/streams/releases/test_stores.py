@@ -207,6 +207,8 @@ async def test_the_plan_and_the_log_name_what_an_aggregate_lacks(site, monkeypat
     for number, stores in enumerate(["a", "ab", "a", "ab", "ab"]):
         await site.send("sales", ("tea", 10**number, number))
         rows.append((await site.plan(summing(*stores))).get("b"))
+        if number == 3:  # after the rollback
+            await site.accept(summing(*stores))
         await site.run(summing(*stores))
     first, third = ("sales", 0, 0, 1), ("sales", 0, 2, 3)
     assert [row[4:] for row in rows[1:]] == [
@@ -218,10 +220,13 @@ async def test_the_plan_and_the_log_name_what_an_aggregate_lacks(site, monkeypat
     assert await site.values("b") == [10, 1010, 11010]
     assert "The store b begins empty: it lacks sales-0 from offset 0 to 0" in logged[0]
     assert "The store b has a gap: it lacks sales-0 from offset 2 to 2" in logged[1]
+    await site.send("sales", ("tea", 100_000, 8))
+    await site.run(summing("a"))
+    assert (await site.plan(summing("a", "b")))["b"].change == "incomplete", "an acceptance covers only one gap"
     assert list((await site.rebuild(summing("a", "b"))).stores) == ["b"]
     await site.send("sales", ("tea", 0, 9))
     await site.run(summing("a", "b"))
-    assert await site.values("b") == [11111]
+    assert await site.values("b") == [111111]
     assert not (await site.rebuild(summing("a", "b"))).stores
 
 

@@ -40,10 +40,10 @@ async def test_a_count_is_exact_and_only_a_store_beyond_the_fork_is_rebuilt(
     app.stream(f"{name}-in", key=str).count("counts").to(output)
     await client.admin.create_topic(output, partitions=1)
 
-    async def count(records):
+    async def count(records, directory="stores"):
         before = len(await stored(client, output))
         await send(client, f"{name}-in", *[b"1"] * records, key=b"a")
-        worker = ApplicationWorker(app, ",".join(servers), None, str(tmp_path / "stores"))
+        worker = ApplicationWorker(app, ",".join(servers), None, str(tmp_path / directory))
         running = asyncio.create_task(worker.run())
         try:
             await polling.until(lambda: stored(client, output), accept=lambda found: len(found) >= before + records)
@@ -63,11 +63,10 @@ async def test_a_count_is_exact_and_only_a_store_beyond_the_fork_is_rebuilt(
     topics = [topic.name for topic in await client.admin.list_topics(current=True) if topic.name.startswith(f"{name}-")]
     await bring_back(client, tmp_path, *topics)
     if lost:  # another worker has gone on, so that the changelog's end does not show the loss
-        (changelog,) = (topic for topic in topics if "counts" in topic)
-        last = (await stored(client, changelog))[-1]
-        await send(client, changelog, *[last.value] * 10, key=last.key + b"b")
+        await count(1, "other")
+        await count(1, "other")
     monkeypatch.setattr(TaskFile, "begin", note_position)
-    assert await count(1) == [1, 2, 3, 4]
+    assert await count(1) == list(range(1, 5 + lost))
     assert bool(positions[0]) != bool(lost)
 
 
@@ -191,13 +190,16 @@ async def test_a_deleted_changelog_of_trimmed_input_is_rebuilt_only_by_name(clie
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("has_registry", [True, False])
 @limited
-async def test_an_input_that_is_restored_again_from_the_same_backup_is_refused(client, servers, name, tmp_path):
+async def test_an_input_that_is_restored_again_is_refused(client, servers, name, tmp_path, has_registry):
     counter = await backed_up_counter(client, servers, name, tmp_path)
     topics = counter.input, counter.changelog, f"{name}-n-repartition"
     await restore_only(client, tmp_path, *topics)
     assert await counter.count(1, unread=1) == 4
     await restore_only(client, tmp_path, counter.input)
+    if not has_registry:
+        await client.admin.delete_topic(f"{name}-roster")
     await counter.refusal(f"{counter.input} was restored or promoted without")
     await restore_only(client, tmp_path, *topics)
     assert await counter.is_accepted()
@@ -239,6 +241,7 @@ async def test_an_input_from_after_a_reset_fits_only_a_new_changelog(client, ser
     await back_up(client, tmp_path, counter.input)
     if has_run:
         await counter.count(1, unread=3)
+        await client.admin.delete_topic(f"{name}-roster")  # only the changelog shows that the application has run
     await restore_only(client, tmp_path, counter.input)
     if has_run:
         await counter.refusal(f"{counter.input} was restored or promoted without")

@@ -205,10 +205,13 @@ async def test_internal_topics_with_wrong_settings_or_partitions_are_foreseen(
         await op.admin.create_topic(changelog, config={"retention.ms": 7 * 86_400_000, **of_streams("made", changelog)})
         assert "cleanup.policy=compact" in await op.refused(app, "topic", changelog)
         await op.admin.alter_topic_config(changelog, {"cleanup.policy": "compact,delete"})
-        assert "may delete the values" in {row.name: row for row in await plan(op.client, app)}[changelog].advice
+        assert "may delete the values" in await op.refused(app, "topic", changelog)
+        await op.admin.alter_topic_config(changelog, {"cleanup.policy": "compact"})
         await op.admin.create_topic(passage, config={"cleanup.policy": "compact", **of_streams("made", passage)})
         assert "cleanup.policy=delete" in await op.refused(app, "topic", passage)
-        await op.admin.alter_topic_config(passage, {"cleanup.policy": "delete"})
+        await op.admin.alter_topic_config(passage, {"cleanup.policy": "delete", "retention.ms": 86_400_000})
+        assert "records before they are handled" in await op.refused(app, "topic", passage)
+        await op.admin.alter_topic_config(passage, {"retention.ms": -1})
         await op.admin.grow_topic(passage, 3)
         assert f"{passage} 3, {changelog} 2" in await op.refused(app, "topic", passage)
 
