@@ -351,6 +351,7 @@ class CoordinatorContext[StateT: "CoordinatorShard[Any, Any]", RecordT, RequestT
                         _respond(future, self.refusal(self._waiting[future], error, str(refused)))
                 raise
         self._reply(outcome.replies if outcome.accept is None else outcome.replies + outcome.accept())
+        self._arm()  # a decision may begin a timeout, also if no request has led to it
 
     def _append(self, records: list[RecordT]) -> None:
         """Add records to the current batch or append them alone, and replay them. Raises ApiError."""

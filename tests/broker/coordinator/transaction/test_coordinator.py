@@ -25,6 +25,7 @@ from ottla.protocol.transactions import (
 )
 from tests.broker.replication.flushing import idle
 from tests.broker.small_quorum import TOPIC, A, B, OneBroker, SmallQuorum
+from tests.helpers.polling import until
 
 PARTITIONS = (("t", 0),)
 
@@ -95,9 +96,9 @@ async def test_it_confirms_partitions_only_while_the_quorum_knows_it(here: Coord
     assert (await here.ask(question)).error is ErrorCode.COORDINATOR_NOT_AVAILABLE
 
 
-async def ending(here: Coordinating) -> tuple[ProducerId, int]:
+async def ending(here: Coordinating, timeout_ms: int = 60_000) -> tuple[ProducerId, int]:
     """Commit a transaction whose partitions do not know it yet. Returns the producer's next identity."""
-    await here.ask(InitTransactionsRequest("id", 60_000))
+    await here.ask(InitTransactionsRequest("id", timeout_ms))
     await here.ask(AddToTransactionRequest("id", ProducerId(5), 0, PARTITIONS, version=2))
     ended = await here.ask(EndTransactionRequest("id", ProducerId(5), 0, True, 2))
     assert ended.producer_id is not None
@@ -126,6 +127,19 @@ async def test_the_next_transaction_begins_in_the_record_that_ends_the_last(here
     assert [(await each).error for each in adding] == [ErrorCode.NONE] * 3
     assert log.log_end_offset == end + 1
     assert {each.partition for each in here.coordinator.context("id").state.transactions["id"].partitions} == {0, 1, 2}
+
+
+async def test_a_transaction_that_begins_with_a_held_request_times_out(here: Coordinating) -> None:
+    """Its producer has died, and no other request comes to this partition of the coordinator."""
+    producer, epoch = await ending(here, timeout_ms=10)
+    context = here.coordinator.context("id")
+    here.broker.clock.seconds += 0.1
+    await until(lambda: context.state.timers.next_s is None, "the last transaction's deadline has passed")
+    [adding] = await until_held(here, AddToTransactionRequest("id", producer, epoch, PARTITIONS, version=2))
+    here.reaches_leaders.set()
+    assert (await adding).error is ErrorCode.NONE
+    here.broker.clock.seconds += 0.1
+    await until(lambda: not context.state.ongoing, "the transaction is aborted")
 
 
 async def test_a_successor_gets_its_turn_although_the_next_transaction_has_begun(here: Coordinating) -> None:
