@@ -10,6 +10,7 @@ the requests of a web service share a producer. The producer's *owner* answers f
 import asyncio
 import logging
 import weakref
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import repeat
@@ -54,7 +55,8 @@ class FailureReporter:
         self._raised: weakref.WeakSet[asyncio.Future[Any]] = weakref.WeakSet()
         self._callers: weakref.WeakKeyDictionary[asyncio.Future[Any], tuple[Sender, ...]]
         self._callers = weakref.WeakKeyDictionary()
-        self._fresh: list[tuple[asyncio.Future[Any], object, str, int, Exception]] = []
+        # For each call of ``report``, the failed futures whose tasks have not run since.
+        self._fresh: deque[list[tuple[asyncio.Future[Any], object, str, int, Exception]]] = deque()
         self._logged_s: dict[tuple[str, type], float] = {}
         self._unlogged: dict[tuple[str, type], tuple[int, Exception]] = {}
         # By caller, with the latest failure last. None stands for unknown callers, and ended ones without a parent.
@@ -82,7 +84,7 @@ class FailureReporter:
         self._tally.failed += len(waiters)
         if self._transaction is not None:
             error = self._transaction.fail(error)
-        count = 0
+        count, fresh = 0, []
         for waiter, lazy_caller in zip(waiters, lazy_callers or repeat(None), strict=False):
             count += 1
             if waiter is None:
@@ -97,9 +99,10 @@ class FailureReporter:
                     future.set_exception(error)
                     future.exception()  # asyncio would log a traceback for each record
                 if self._transaction is None:
-                    self._fresh.append((future, lazy_caller, topic, count, error))
+                    fresh.append((future, lazy_caller, topic, count, error))
             count = 0
-        if self._fresh:
+        if fresh:
+            self._fresh.append(fresh)
             asyncio.get_running_loop().call_soon(self._sort_fresh)  # after the tasks that await these futures
 
     def note_raised(self, future: "asyncio.Future[Any]") -> None:
@@ -125,8 +128,7 @@ class FailureReporter:
         self._note_unraised(with_parents(caller), topic, count, error)
 
     def _sort_fresh(self) -> None:
-        fresh, self._fresh = self._fresh, []
-        for future, lazy_caller, topic, count, error in fresh:
+        for future, lazy_caller, topic, count, error in self._fresh.popleft():
             if future not in self._raised:
                 senders = self._callers.get(future) or with_parents(getattr(future, "caller", lazy_caller))
                 self._note_unraised(senders, topic, count, error)

@@ -524,7 +524,8 @@ class Sender:
         elif error in _GAP:
             if accumulator.refused_for_gap(batch, until_s=until_s):
                 return
-            if batch.split is not None and batch.maybe_stored and accumulator.give_up(batch):
+            is_transactional = accumulator.limits.transactional
+            if batch.maybe_stored and (batch.split is not None or not is_transactional) and accumulator.give_up(batch):
                 self._on_failed(batch, self._in_doubt(batch, "the topic has refused the retry"))
         elif error.retriable:
             is_refused = error in _NEVER_STORED or is_full or refused.reason is Reason.NO_REPLICA

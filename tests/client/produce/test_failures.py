@@ -81,6 +81,16 @@ async def test_the_asyncio_sdk_logs_and_raises_what_send_has_not_raised(servers,
         assert (logged(caplog), producer.metrics().records_failed) == (6, 12)
 
 
+async def test_simultaneous_failures_that_send_has_raised_are_not_raised_again(servers, caplog):
+    async with ottla.connect(servers) as client:
+        await client.admin.create_topic("wide", 8, config={"restore.backup": "restoring:0a"})  # it takes no records
+        async with client.producer(delivery_timeout_s=1) as producer:
+            sends = (producer.send("wide", b"v", partition=number) for number in range(8))
+            errors = await asyncio.gather(*sends, return_exceptions=True)
+    assert [isinstance(error, ottla.OttlaError) for error in errors] == [True] * 8
+    assert logged(caplog) == 0
+
+
 async def test_the_failure_of_a_cancelled_send_is_logged(servers, caplog):
     async with ottla.connect(servers) as client, client.producer(on_error="log") as producer:
         task = asyncio.create_task(producer.send("no spaces", b"v"))
