@@ -250,12 +250,15 @@ class SimulatedArena:
         storage = member.storage
         self._cluster.excused.add(host)
         storage.fail("sync")
+        process, ends = member.process, len(member.ends)
         until_s = self.now_s() + SYNC_S_MAX
         while storage.has_faults and self.now_s() < until_s and member.storage is storage:
             await asyncio.sleep(0.05)
         met = not storage.has_faults
         storage.forgive()
         await asyncio.sleep(0.5)
+        if len(member.ends) > ends:  # only a node that has exited can be started again
+            await self._cluster.until(lambda: member.process != process, "stopped after a failed sync")
         self._cluster.excused.discard(host)
         return self._count("fsync-eio", met)
 

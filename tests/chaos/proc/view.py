@@ -31,12 +31,12 @@ class View:
         assert self._session is not None
         await self._session.close()
 
-    async def ready(self, address: str) -> bool:
-        """Return whether that node serves clients."""
+    async def ready(self, address: str, probe: str = "ready") -> bool:
+        """Return whether that node serves clients, or with the probe "live", whether it has begun to run."""
         assert self._session is not None
         try:
             timeout = aiohttp.ClientTimeout(total=ANSWER_S_MAX)
-            async with self._session.get(f"http://{address}/health/ready", timeout=timeout) as response:
+            async with self._session.get(f"http://{address}/health/{probe}", timeout=timeout) as response:
                 return response.status == 200
         except aiohttp.ClientError, OSError, TimeoutError:
             return False
