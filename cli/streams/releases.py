@@ -8,11 +8,11 @@ from ottla.client.administration.losses import deletion_loss
 from ottla.client.client import Client
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
-from ottla.streams.releases.deployment import describe_ranges
 from ottla.streams.tools.plan import FAILURES, plan as plan_release
 from ottla.streams.tools.rebuild import Rebuild
 from ottla.streams.tools.rebuild_preview import RebuildPreview, preview_rebuild
 from ottla.streams.tools.reset import reset as reset_application
+from ottla.streams.versions.deployment import describe_ranges
 
 from ..options import confirm
 from ..output import Output, show_rows

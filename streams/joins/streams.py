@@ -107,7 +107,7 @@ class StreamJoinStep(PlainStep):
         self.time_key = spec.sides[0].store.name
         self._set_watermark(context.times.get(self.time_key, NEVER))
         self._missed_ms = context.times.get(INCOMPLETE + self.time_key, NEVER)
-        self._was_kept_ms = context.times.get(REACH + self.time_key, self._kept_ms)  # by the last release
+        self._was_kept_ms = context.times.get(REACH + self.time_key, self._kept_ms)  # by the last version
 
     # --- batches -----------------------------------------------------------------------------------------------------
 

@@ -254,7 +254,7 @@ class Channels:
                 continue
             if kind == ORDER and data is not None:
                 name, (watermark, origin_ms, written_ms), headers = data[size:], unpack(data), headers[1:]
-            else:  # an older release of the program or of Ottla has written it
+            else:  # an older version of the program, or an older release, has written it
                 name, watermark, origin_ms, written_ms = b"", before_ms, before_ms, time
             if (open_chunk := open_chunks.get(name)) is None:
                 open_chunk = open_chunks[name] = self._channel(name.decode()), []

@@ -18,8 +18,8 @@ from ottla.common.tasks import wait_at_most
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER
-from ..releases.owners import name_taken, wanted_owner
 from ..steps.topic_limits import NO_LIMIT_MS
+from ..versions.owners import name_taken, wanted_owner
 
 log = logging.getLogger("ottla.streams")
 

@@ -10,13 +10,13 @@ from ottla.client import OttlaError
 
 from ..dsl.topology import Topology
 from ..outputs import Outputs
-from ..releases.positions import Commit
-from ..releases.task_positions import TaskPositions
 from ..rows import synthetic_rows
 from ..state.changelog import FEW_RECORDS, SAVED, TIMES, Changelogs, StoreRestorer, merged_times
 from ..state.storage import TaskStorage
 from ..state.store import Store
 from ..steps.step import TaskContext
+from ..versions.positions import Commit
+from ..versions.task_positions import TaskPositions
 from .input_merge import Channels, Inbox, InputMerger
 from .repartition import WatermarkRecord, channel_of
 from .task import BatchSizer, Task
@@ -81,7 +81,7 @@ class StatefulTask:
             context.time = context.time and TimeContext(
                 IdlePolicy(Follows.NOTHING), inputs.progress, {}, (), is_watched=False, has_outliers=False
             )
-            catch_up.start(self._store_positions.history, context.now_ms, context.moved)
+            catch_up.start(self._store_positions.topic_reader, context.now_ms, context.moved)
         context.following = inputs.inbox.following
         self.steps = Task(graph, self.subtopology, context)
         if self._store_positions is not None:

@@ -47,14 +47,14 @@ from ottla.common.tasks import cancel_and_wait, wait_at_most
 
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
-from ..releases.positions import Commit
-from ..releases.task_positions import TaskPositions
 from ..rows import InputBatch, Rows, concatenated, rows_of
 from ..state.changelog import Changelogs
 from ..state.storage import Storages, in_memory
 from ..state.store import Store
 from ..steps.failures import Counts, FailureHandler, log_totals
 from ..steps.step import TaskContext
+from ..versions.positions import Commit
+from ..versions.task_positions import TaskPositions
 from .app_definition import AppDefinition
 from .commit_pacer import CommitPacer
 from .copartitioning import CopartitionCheck

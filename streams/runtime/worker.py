@@ -48,9 +48,6 @@ from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
 from ..registry.times import RegistryPeriods
 from ..registry.topologies import program_of, until_no_moved_stores, until_no_older_format
-from ..releases.deployment import Deployment
-from ..releases.history import History
-from ..releases.task_positions import TaskPositions
 from ..state.directory import DEFAULT_DIRECTORY, copies, store_files, worker_identity
 from ..state.standbys import Standbys, copy_route
 from ..state.storage import Storages, in_memory
@@ -58,6 +55,9 @@ from ..state.task_file import StoreCache, TaskFile
 from ..steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_refused_record, read_limits
 from ..tools.checks import NO_INPUT, explain_refusal, missed_tombstones_hint, trimmed_hint
 from ..tools.start import check_start
+from ..versions.deployment import Deployment
+from ..versions.task_positions import TaskPositions
+from ..versions.topic_reader import TopicReader
 from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
 from .cluster_io import ClusterTransactionalIO
@@ -232,7 +232,7 @@ class ApplicationWorker:
             if succession.moves == moves:
                 raise
             log.info("The work at the former primary has ended with: %s", error)
-        if succession.failovers != failovers:  # it has event times of the lost history
+        if succession.failovers != failovers:  # it has event times of the lost records
             self._registry = WorkerRegistry()
             self._registry.progress.reached_ms = client.cluster.time.reached_ms
         log.info("%s starts again at the new primary.", self._app.name)
@@ -405,7 +405,9 @@ class ApplicationWorker:
             client, consumer, self._name, self._watch.before_commit, recorder, codecs
         )
         await deployment.identify_stores()  # now that all exist
-        positions = partial(TaskPositions, deployment.release, History(client, codecs), partial(last_commit, consumer))
+        positions = partial(
+            TaskPositions, deployment.version, TopicReader(client, codecs), partial(last_commit, consumer)
+        )
         now_ms, progress = client.cluster.time.now_ms, self._registry.progress
         engine = TransactionalEngine(
             app,

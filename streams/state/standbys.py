@@ -207,7 +207,7 @@ class Standbys:
                     await self._catch_up()
                 except OttlaError as error:  # the next round tries again
                     if error.code != NO_GROUP:  # which is created when the first worker joins
-                        log.info("The copies of other workers' stores are not up to date: %s", error)
+                        log.info("The standby stores are not up to date: %s", error)
                 await asyncio.sleep(POLL_S)
         finally:
             for task in list(self._copies):

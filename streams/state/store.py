@@ -608,7 +608,7 @@ class _Items(ItemsView[K, V]):
 # does not see the entry, wherever the watermark is. So results do not depend on when the entry is deleted, which
 # happens once the watermark has passed.
 #
-# The write times are in a store of their own. The values keep their bytes, so a release can add or change a ttl.
+# The write times are in a store of their own. The values keep their bytes, so a version can add or change a ttl.
 
 WRITE_TIMES = "-ttl"
 """The name suffix of the store with the write times of another store."""

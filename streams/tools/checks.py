@@ -22,9 +22,6 @@ from ..registry.announcer import create_registry
 from ..registry.entries import LINEAGE, STORE, SUFFIX
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import check_program
-from ..releases.deployment import Deployment, keep_order
-from ..releases.handover import in_flight
-from ..releases.owners import Ownership
 from ..rows import batches_of
 from ..runtime.app_definition import AppDefinition
 from ..runtime.copartitioning import START_RECORDS, CopartitionCheck
@@ -32,6 +29,9 @@ from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
 from ..state.store import StoreSpec
 from ..steps.topic_limits import broker_settings
+from ..versions.deployment import Deployment, keep_order
+from ..versions.handover import in_flight
+from ..versions.owners import Ownership
 from .lost_offsets import LostOffsetsCheck
 
 log = logging.getLogger("ottla.streams")
@@ -77,7 +77,7 @@ def registry_updates(deployment: Deployment, topics: Container[str]) -> dict[byt
     digests = {name: deployment.digest(name) for name in deployment.lineage.stores}
     texts |= {
         ACCEPTED + name: ""
-        for name in (*digests, *deployment.release.earlier)
+        for name in (*digests, *deployment.version.earlier)
         if acceptance(deployment, name) not in ("", digests.get(name))
     }
     updates: dict[bytes, object] = {
@@ -402,7 +402,7 @@ class StartChecks:
     async def _check_bypassed_topic(self, deployment: Deployment, name: str) -> None:
         """Refuse a store or a join for which records are left in the last version's repartition topic."""
         topic = deployment.bypassed_topic(name)
-        if topic is None or deployment.lineage.name_of(topic) not in deployment.release.earlier:
+        if topic is None or deployment.lineage.name_of(topic) not in deployment.version.earlier:
             return
         if not (count := len(await in_flight(deployment, topic))):
             return

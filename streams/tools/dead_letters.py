@@ -22,7 +22,6 @@ from ..joins.global_table import GlobalTable
 from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
 from ..registry.reader import read_snapshot
-from ..releases.lineage import Lineage
 from ..rows import END, START, InputBatch, InputRecordOrigin, Rows, batches_of, synthetic_rows
 from ..runtime.cluster_io import TransactionSender
 from ..runtime.repartition import ORDER
@@ -30,6 +29,7 @@ from ..runtime.task import Task
 from ..steps.failures import Counts, FailureHandler, log_totals
 from ..steps.step import Step, TaskContext
 from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
+from ..versions.lineage import Lineage
 from ..windows.step import LATE
 
 log = logging.getLogger("ottla.streams")

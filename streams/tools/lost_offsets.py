@@ -66,7 +66,7 @@ class LostOffsetsCheck:
         topics = {topic for topic, _ in known}
         tasks = {number for topic, number in known if topic in inputs}
         read_before = {topic for each in self._last for topic in each.topics}
-        # A release may add an input. And a task's first commit lacks an input whose leader had not responded yet.
+        # A version may add an input. And a task's first commit lacks an input whose leader had not responded yet.
         return {
             topic: [number for number in range(counts[topic]) if topic not in topics or number not in tasks]
             if topic in read_before or not (self._last or known)

@@ -11,9 +11,9 @@ from ..dsl.topology import Topology
 from ..errors import REBUILD
 from ..registry.entries import STORE
 from ..registry.topologies import Program
-from ..releases.deployment import Deployment, OffsetRange, describe_ranges
-from ..releases.handover import count_in_flight
 from ..runtime.app_definition import AppDefinition
+from ..versions.deployment import Deployment, OffsetRange, describe_ranges
+from ..versions.handover import count_in_flight
 from .checks import ACCEPTED, REFUSALS, StartChecks, acceptance, update_registry
 
 STAYS, NEW, UNUSED, INCOMPLETE = "stays", "new", "unused", "incomplete"
@@ -128,7 +128,7 @@ def _behind(row: PlannedChange, deployment: Deployment, lacks: str) -> PlannedCh
         change = INCOMPLETE if deployment.returns_with_gap(row.name) else row.change
         return row._replace(change=change, advice=f"{lacks} {REBUILD}")
     advice = f"{lacks} Results that need these records are withheld."
-    if replaced := [name for name in deployment.predecessors(row.name) if name in deployment.release.earlier]:
+    if replaced := [name for name in deployment.predecessors(row.name) if name in deployment.version.earlier]:
         advice += f" So are those that are open in {', '.join(replaced)}, which it replaces."
     return row._replace(change=INCOMPLETE if replaced else row.change, advice=f"{advice} {REBUILD}")
 

@@ -1,6 +1,6 @@
 """`ottla streams rebuild`: fills stores from the retained input, without outputs.
 
-The stores are first computed in a local file (``releases.replay``), which may happen while workers run. Once none does,
+The stores are first computed in a local file (``versions.replay``), which may happen while workers run. Once none does,
 they are installed:
 
 1. Their positions are marked as partial. The coordinator refuses that if the group has members, and from then on no
@@ -29,12 +29,6 @@ from ottla.client.spi.cluster import commits_of, group_if_any, set_commits
 from ..dsl.topic_codecs import open_codecs
 from ..dsl.topology import open_resources
 from ..registry.entries import StoreEntry
-from ..releases.deployment import Deployment, times_of
-from ..releases.handover import Handover
-from ..releases.history import History
-from ..releases.positions import StorePosition, positions_at
-from ..releases.replay import Replay
-from ..releases.replay_file import Checkpoint, read_checkpoint
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..runtime.worker import SESSION_S
@@ -42,6 +36,12 @@ from ..state.directory import DEFAULT_DIRECTORY, store_files, worker_identity
 from ..state.store import Store
 from ..state.task_file import StoreCache, TaskFile
 from ..steps.topic_limits import RecordLimits, TopicLimits, read_limits
+from ..versions.deployment import Deployment, times_of
+from ..versions.handover import Handover
+from ..versions.positions import StorePosition, positions_at
+from ..versions.replay import Replay
+from ..versions.replay_file import Checkpoint, read_checkpoint
+from ..versions.topic_reader import TopicReader
 from .checks import registry_updates, update_registry
 from .rebuild_preview import RebuildPreview, bypassed_topics, checked_deployment, preview_rebuild, replaced_topics
 
@@ -140,8 +140,8 @@ class Rebuild:
             replay.skips_failed = self._skips_failed
             await self._start(replay, deployment, handover, opened)
             if checkpoint.times is None:
-                history = History(client, await open_codecs(graph.codecs, (), client))
-                await replay.read_up_to(handover, history, opened, is_final=is_final)
+                topic_reader = TopicReader(client, await open_codecs(graph.codecs, (), client))
+                await replay.read_up_to(handover, topic_reader, opened, is_final=is_final)
                 if not is_final:
                     return
                 await replay.finish(handover)

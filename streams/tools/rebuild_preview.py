@@ -9,11 +9,11 @@ from ottla.client.spi.cluster import Need, require_all
 from ottla.common.command_errors import NotFound
 
 from ..registry.entries import SUFFIX
-from ..releases.deployment import Deployment, OffsetRange, describe_ranges, pending_changelog
-from ..releases.handover import Handover
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs
 from ..runtime.watermarks import NEVER
+from ..versions.deployment import Deployment, OffsetRange, describe_ranges, pending_changelog
+from ..versions.handover import Handover
 from .checks import StartChecks
 
 
@@ -158,7 +158,7 @@ async def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[
     if own and lineage.withholds_results(name):
         deleted_ms = await deployment.deleted_times({each[:2]: logs[each[:2]] for each in own})
         tasks = [
-            await deployment.history.task_times([topic], n)
+            await deployment.topic_reader.task_times([topic], n)
             for topic, n in deployment.partitions_of(lineage.topics[name])
         ]
         reached_ms = max((it.get(store, NEVER) for it in tasks for store in lineage.companions(name)), default=NEVER)

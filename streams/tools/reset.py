@@ -20,9 +20,9 @@ from ..app import App
 from ..registry.entries import SUFFIX
 from ..registry.failures import clear_failure
 from ..registry.reader import WorkerRegistry, read_snapshot
-from ..releases.deployment import Deployment, pending_changelog, times_of
-from ..releases.lineage import Lineage
-from ..releases.positions import InputPositions
+from ..versions.deployment import Deployment, pending_changelog, times_of
+from ..versions.lineage import Lineage
+from ..versions.positions import InputPositions
 from .dead_letters import StepDeadLetter, dismiss, settling_needs, trimmed_inputs, waiting_dead_letters
 
 EARLIEST = "earliest"
@@ -178,7 +178,7 @@ async def _apply(deployment: Deployment, deleted: Collection[str], offsets: Mapp
     for subtopology, topics in graph.subtopologies.items():
         if stale.intersection(topics) and (changelogs := deployment.changelogs_with_times(subtopology)):
             tasks = {
-                n: await deployment.history.task_times(changelogs, n)
+                n: await deployment.topic_reader.task_times(changelogs, n)
                 for _, n in deployment.partitions_of(changelogs[0])
             }
             for times in tasks.values():

@@ -6,10 +6,10 @@ import logging
 from ottla.client import Client, ConfigError, OttlaError
 
 from ..registry.formats import WRITE_S
-from ..releases.deployment import Deployment
 from ..runtime.app_definition import AppDefinition
 from ..runtime.copartitioning import CopartitionCheck
 from ..runtime.internal_topics import internal_configs
+from ..versions.deployment import Deployment
 from .checks import START_VALUES_MAX, StartChecks, registry_updates, update_registry
 from .plan import ACCEPT, incomplete_stores
 

@@ -74,7 +74,7 @@ class LateValuesOutput(LateOutput):
             try:
                 if (data := dict(some).get(VALUE)) is not None:
                     values[index] = self._late.decode(data)
-            except ValueError as error:  # a release has changed its class
+            except ValueError as error:  # a version has changed its class
                 self._counts.errors += 1
                 self._context.failures.handle(
                     self.name, rows.origin(index), error, self._context.on_error, row=rows.row(index)

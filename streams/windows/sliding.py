@@ -29,7 +29,7 @@ class SlidingWindows(PanedWindows):
         for time_ms, key in sorted(self._store, key=lambda pane: pane[0]):
             self._put_stored(time_ms, key)
         kept_ms = context.times.get(REACH + self.time_key, self._size_ms)
-        if kept_ms < self._size_ms and self.time_ms != NEVER:  # a release has made the windows longer
+        if kept_ms < self._size_ms and self.time_ms != NEVER:  # a version has made the windows longer
             self._lacks_records(self._closed_ms() - kept_ms - 1)
 
     def _save_time(self) -> None:

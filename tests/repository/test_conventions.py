@@ -54,7 +54,7 @@ def test_the_folders_of_the_tests_follow_the_packages():
         "connect/contract",
         "connect/debezium",
         "streams/differential",
-        "streams/differential/releases",
+        "streams/differential/versions",
         "wire/both_loops",
     }
 

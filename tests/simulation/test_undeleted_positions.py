@@ -13,7 +13,7 @@ from ottla.common.tasks import cancel_and_wait
 from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.tools.reset import reset
-from tests.streams.releases.sites import on_a_site
+from tests.streams.versions.sites import on_a_site
 
 from .signals import as_client
 from .undoing import commits, restart_all, run, send, shards
@@ -240,5 +240,5 @@ async def test_an_outdated_changelog_is_refused(site):
         await site.run(app)
     await site.admin.delete_topic(topic := await topic_like(site, "changelog"))
     await site.admin.undelete_topic((await site.admin.list_trash(topic))[-1].topic_id)
-    with pytest.raises(OttlaError, match="is a copy of another topic"):
+    with pytest.raises(OttlaError, match="descends from another topic"):
         await site.run(app)

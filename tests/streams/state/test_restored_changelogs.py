@@ -157,7 +157,7 @@ async def test_a_changelog_from_before_a_reset_is_refused(client, servers, name,
     if has_run:
         assert await counter.count(1, unread=3) == 4
     await restore_only(client, tmp_path, counter.changelog)
-    await counter.refusal("is a copy of another topic" if has_run else "was restored or promoted without")
+    await counter.refusal("descends from another topic" if has_run else "was restored or promoted without")
     await counter.rebuild()
     assert await counter.count(1, unread=0 if has_run else 3) == 4 + has_run
 

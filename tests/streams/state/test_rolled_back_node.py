@@ -6,7 +6,7 @@ import pytest
 
 from ottla.streams import App
 from tests.simulation.signals import as_client, check
-from tests.streams.releases.sites import Site
+from tests.streams.versions.sites import Site
 
 pytestmark = pytest.mark.slow
 

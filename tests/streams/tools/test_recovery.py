@@ -9,7 +9,7 @@ import pytest
 from ottla.client.late_records import late_records
 from ottla.streams import App, tumbling
 from ottla.streams.tools.dead_letters import recoveries, retry, waiting_dead_letters
-from tests.streams.releases.sites import on_a_site
+from tests.streams.versions.sites import on_a_site
 
 pytestmark = pytest.mark.slow
 

@@ -27,7 +27,7 @@ def divergence(position: StorePosition, source: str, topic: str, ancestries: Map
         return ""
     later = _since_in_topic(position, of_topic)
     if later is None and len(of_topic.timelines) > 1:
-        return f"{topic} is a copy of another topic than the one with which the offsets in {source} were committed"
+        return f"{topic} descends from another topic than the one with which the offsets in {source} were committed"
     if _has_own_loss(later or (), of_source.timelines):
         return restored_alone(topic, source)
     if _has_own_loss(_since_in_source(position, of_source), of_topic.timelines):
@@ -89,6 +89,6 @@ def _since_in_topic(position: StorePosition, ancestry: Ancestry) -> Collection[T
     known = {digest(each.topic_id): each.id for each in ancestry.timelines}
     if (later := ancestry.after(known.get(position.topic_id, ""))) is not None:
         return later
-    # After a reset, a position has no topic yet. And a first timeline that is itself a copy has unknown ancestors.
+    # After a reset, a position has no topic yet. And a first timeline that was itself restored has unknown ancestors.
     may_be_related = not position.topic_id or ancestry.timelines[0].id != ancestry.timelines[0].topic_id
     return ancestry.timelines[1:] if may_be_related and ancestry.current.kind != "undelete" else None

@@ -18,7 +18,7 @@ PREFETCH_BYTES = 2 << 20
 """The buffer of one partition. Many are read at once."""
 
 
-class History:
+class TopicReader:
     """Reads ranges of partitions, and fetches the schemas that ``codecs`` need for them. Methods raise OttlaError."""
 
     def __init__(self, client: Client, codecs: Sequence[TopicCodec] = ()) -> None:

@@ -48,7 +48,7 @@ class StorePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     layout: str = ""  # of a table: a digest of the fields that its rows have
     is_partial: bool = False  # a rebuild is replacing the changelog
     is_passed: bool = False  # a table catches up with records that it has had, or that a seek may have skipped
-    no_ttl: bool = False  # its last release kept no write times, so any that exist are outdated
+    no_ttl: bool = False  # its last version kept no write times, so any that exist are outdated
     timeline: str = ""  # a digest of the timeline of the partition's topic, since a restore brings back old commits
 
     def skipped_to(self, offset: int) -> "StorePosition":
@@ -64,12 +64,12 @@ class StorePosition(msgspec.Struct, frozen=True, omit_defaults=True):
 class StoreIdentity(NamedTuple):
     """What decides whether a committed position belongs to a store of this version.
 
-    ``topic_id`` is None if the changelog does not exist. ``is_copy`` means that it was restored or mirrored, which may
-    have changed its id. ``is_newer`` means that the store was added after the offsets that have no positions.
+    ``topic_id`` is None if the changelog does not exist. ``has_ancestors`` means that it was restored or mirrored,
+    which may have changed its id. ``is_newer`` means that the store was added after the offsets that have no positions.
     """
 
     topic_id: str | None
-    is_copy: bool = False
+    has_ancestors: bool = False
     is_newer: bool = False
 
 
@@ -148,7 +148,7 @@ def positions_at(commit: Commit, stores: Mapping[str, StoreIdentity], earlier: I
 
 def _of_store(position: StorePosition | None, identity: StoreIdentity) -> StorePosition:
     topic_id = identity.topic_id or ""
-    if position is not None and topic_id and (identity.is_copy or position.topic_id in ("", topic_id)):
+    if position is not None and topic_id and (identity.has_ancestors or position.topic_id in ("", topic_id)):
         return replace(position, topic_id=topic_id)
     return StorePosition(topic_id, 0, is_partial=position is not None and position.is_partial)
 

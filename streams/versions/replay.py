@@ -40,8 +40,8 @@ from ..steps.step import TaskContext
 from ..steps.topic_limits import TopicLimits
 from .deployment import Deployment
 from .handover import Handover, InFlight, identified
-from .history import History
 from .replay_file import Checkpoint, CopiedChangelogs, LocalPartition, SharedStorage, note_checkpoint
+from .topic_reader import TopicReader
 
 COMMIT_S = 2.0
 """How often the replay commits its stores, and reports its progress."""
@@ -216,10 +216,12 @@ class Replay:
     def _may_have_more(self, number: int, topic: str) -> bool:
         return (topic, number) in self._readers or (topic, number) in self._lagging
 
-    async def read_up_to(self, handover: Handover, history: History, opened: AsyncExitStack, *, is_final: bool) -> None:
+    async def read_up_to(
+        self, handover: Handover, topic_reader: TopicReader, opened: AsyncExitStack, *, is_final: bool
+    ) -> None:
         """Process the inputs up to the handover. Unless ``is_final``, another replay will continue from there."""
         for partition, log in (await self._deployment.log_offsets(self._global_tables)).items():
-            async for batch in history.read(*partition, log.start, log.stop):
+            async for batch in topic_reader.read(*partition, log.start, log.stop):
                 self._global_tables[partition[0]].put([batch])
         self._ends = handover.ends
         self._lagging = {it for it, end in handover.ends.items() if not is_final and end < handover.logs[it].stop}
@@ -237,7 +239,7 @@ class Replay:
                 if (topic, number) in handover.deleted_ms:
                     steps.miss(topic, handover.deleted_ms[topic, number], None)
             self._read[topic, number] = begin = self.checkpoint.offsets.get(name, self.checkpoint.starts[name])
-            reader = aclosing(history.read(topic, number, begin, end))
+            reader = aclosing(topic_reader.read(topic, number, begin, end))
             self._readers[topic, number] = await opened.enter_async_context(reader)
         await self._run()
         self.commit()

@@ -26,11 +26,11 @@ from ..state.changelog import SAVED, TIMES
 from ..state.store import JOIN
 from ..steps.step import time_keys
 from .divergence import divergence, restored_alone, timeline_digest, unused_since
-from .history import History
 from .lineage import AUXILIARY, Lineage
 from .owners import Ownership
 from .positions import Commit, InputPositions, StoreIdentity, StorePosition, digest, has_positions, positions_at
-from .task_positions import Release
+from .task_positions import Version
+from .topic_reader import TopicReader
 
 DELETE_RETENTION_MS = 86_400_000
 """The default time for which a compacted topic keeps tombstones."""
@@ -93,7 +93,7 @@ def _kind(name: str, meaning: str) -> str:
 
 
 class Deployment:
-    """A release and the state that it would start from. Call ``load`` first. Methods raise OttlaError.
+    """A version and the state that it would start from. Call ``load`` first. Methods raise OttlaError.
 
     ``present`` has the partition count of each existing topic, except those of other owners that have the name of an
     internal topic. ``positions`` has all partitions that the version reads.
@@ -102,8 +102,8 @@ class Deployment:
     def __init__(self, client: Client, graph: Topology, registry: WorkerRegistry) -> None:
         self.client, self.graph, self.registry = client, graph, registry
         self.lineage = Lineage(graph)
-        self.history = History(client)
-        self.release = Release(self.lineage, {}, last_names(graph.app, registry), {})
+        self.topic_reader = TopicReader(client)
+        self.version = Version(self.lineage, {}, last_names(graph.app, registry), {})
         self.ownership = Ownership(graph.app, {}, registry)
         self.present: dict[str, int] = {}
         self.configs: dict[str, Mapping[str, str]] = {}
@@ -128,7 +128,7 @@ class Deployment:
         # A worker writes this to the registry before it creates a store, and before it announces its program.
         has_plain_offsets = not all(map(has_positions, self.commits.values()))
         for name, topic in self.lineage.topics.items():
-            is_new = topic not in listed or bool(self.registry.program and name not in self.release.earlier)
+            is_new = topic not in listed or bool(self.registry.program and name not in self.version.earlier)
             known = self.registry.lineage.get(name, StoreEntry())
             if (is_new or known.is_newer) if has_plain_offsets else (known.is_newer and self.registry.entries):
                 self._newer.add(name)
@@ -157,12 +157,14 @@ class Deployment:
         topics = sorted(ids.keys() & {*sources, *lineage.topics.values()})
         ancestries = {topic: await fetch_ancestry(self.client.cluster, ids[topic]) for topic in topics}
         for name, topic in lineage.topics.items():
-            is_copy = topic in ids and len(ancestries[topic].timelines) > 1
-            identities[name] = StoreIdentity(digest(ids[topic]) if topic in ids else None, is_copy, name in self._newer)
+            has_ancestors = topic in ids and len(ancestries[topic].timelines) > 1
+            identities[name] = StoreIdentity(
+                digest(ids[topic]) if topic in ids else None, has_ancestors, name in self._newer
+            )
         timelines = {topic: timeline_digest(ancestries[topic].current) for topic in topics}
-        self.release = self.release._replace(identities=identities, timelines=timelines)
+        self.version = self.version._replace(identities=identities, timelines=timelines)
         partitions = (each for topic in self.graph.topics for each in self.partitions_of(topic))
-        self.positions = {each: self.release.positions(each[0], self.commits.get(each)) for each in partitions}
+        self.positions = {each: self.version.positions(each[0], self.commits.get(each)) for each in partitions}
         self.diverged = {name: error async for name, error in self._divergences(ancestries)}
 
     async def _divergences(self, ancestries: Mapping[str, Ancestry]) -> AsyncIterator[tuple[str, ConfigError]]:
@@ -185,7 +187,7 @@ class Deployment:
                     if cause:
                         text = f"{cause}, so {self.graph.app} could miss records, or handle them twice."
                         yield name, ConfigError(text, hint=f"{self._remedy(name)} {self._restore_hint()}")
-                # A reset leaves no topic id, and the state of a store that a release has dropped may be deleted.
+                # A reset leaves no topic id, and the state of a store that a version has dropped may be deleted.
                 elif position.topic_id and self._was_in_use(name, found):
                     yield name, self._absence(name)
 
@@ -193,7 +195,7 @@ class Deployment:
         """Whether workers have written to an internal topic in this timeline or later. Tools write only times."""
         for partition, log in (await self.log_offsets([topic])).items():
             begin = max(log.start, since.end(partition[1]))
-            async with aclosing(self.history.read(*partition, begin, log.stop)) as batches:
+            async with aclosing(self.topic_reader.read(*partition, begin, log.stop)) as batches:
                 async for batch in batches:
                     if any(key != TIMES for key in batch.keys):
                         return True
@@ -209,7 +211,7 @@ class Deployment:
     def _was_in_use(self, name: str, found: InputPositions) -> bool:
         """Whether the last version had a store or repartition topic. A restore may have left out the registry too."""
         if self.registry.program:
-            return name in self.release.earlier
+            return name in self.version.earlier
         return found.is_moved or found.stores[name].offset == found.offset
 
     def _absence(self, name: str) -> ConfigError:
@@ -246,11 +248,13 @@ class Deployment:
     async def deleted_times(self, logs: Mapping[TopicPartitionKey, range]) -> dict[TopicPartitionKey, int]:
         """Return an upper bound for the event times of the deleted records, in each partition that has lost any."""
         graph, found = self.graph, {}
-        history = History(self.client, await open_codecs(graph.codecs, (), self.client))
+        topic_reader = TopicReader(self.client, await open_codecs(graph.codecs, (), self.client))
         for partition, log in logs.items() if graph.follows_time else ():
             if start := min(log.start, self.positions[partition].offset):
                 known_ms, times = self.positions[partition].newest_before(start), self.lineage.event_times
-                found[partition] = await history.newest_before(*partition, start, times, graph.disorder_ms, known_ms)
+                found[partition] = await topic_reader.newest_before(
+                    *partition, start, times, graph.disorder_ms, known_ms
+                )
         return found
 
     # --- one store ---------------------------------------------------------------------------------------------------
@@ -271,18 +275,18 @@ class Deployment:
 
     def is_ahead(self, name: str) -> bool:
         """Whether a store has, or may have, records from beyond the group's offsets."""
-        return self.has_other_history(name) or any(own.offset > found.offset for _, found, own in self.of(name))
+        return self.has_diverged(name) or any(own.offset > found.offset for _, found, own in self.of(name))
 
     def returns_with_gap(self, name: str) -> bool:
         """Whether a store that the last version did not have has missed records since an earlier one filled it."""
-        was_left_out = bool(self.registry.program) and name not in self.release.earlier
+        was_left_out = bool(self.registry.program) and name not in self.version.earlier
         return was_left_out and self.exists(name) and any(0 < own.offset < at.offset for _, at, own in self.of(name))
 
-    def has_other_history(self, name: str) -> bool:
+    def has_diverged(self, name: str) -> bool:
         return name in self.diverged and self.exists(name)
 
     def catches_up(self, name: str) -> bool:
-        return any(self.release.catches_up(topic, name, found) for (topic, _), found, _ in self.of(name))
+        return any(self.version.catches_up(topic, name, found) for (topic, _), found, _ in self.of(name))
 
     def missing(self, name: str, logs: Mapping[TopicPartitionKey, range]) -> list[OffsetRange]:
         """Return the records that a store will lack once workers run. ``logs`` is from ``log_offsets``."""
@@ -300,7 +304,7 @@ class Deployment:
         found = []
         for topic in self.lineage.inputs_of(name):
             for it in self.partitions_of(topic) if "compact" in self.configs[topic].get("cleanup.policy", "") else ():
-                if await self.history.has_holes(*it, logs[it]):
+                if await self.topic_reader.has_holes(*it, logs[it]):
                     found.append(OffsetRange(*it, 0, logs[it].stop))
                     break
         return found
@@ -339,7 +343,7 @@ class Deployment:
 
         def has_changed(store: str) -> bool:
             own = self.graph.stores[store].meaning
-            earlier = [store] if self.exists(store) else {*self.predecessors(store)} & {*self.release.earlier}
+            earlier = [store] if self.exists(store) else {*self.predecessors(store)} & {*self.version.earlier}
             windows = {self.registry.stores.get(each, own).partition(" in ")[2] for each in earlier}
             return bool(windows - {own.partition(" in ")[2]} or self.redefinition(store))
 
@@ -368,7 +372,7 @@ class Deployment:
             text = f"the store {name} has keys with the fields {', '.join(known)}, which this version would not find."
             return ConfigError(text, hint=REBUILD)
         for partition, found, position in self.of(name):
-            if error := self.release.refusal(partition, name, found):
+            if error := self.version.refusal(partition, name, found):
                 return error
             if position.offset < found.offset and (reason := self._why_not_behind(name, partition[0], position)):
                 lacks = describe_ranges([OffsetRange(*partition, position.offset, found.offset)])
@@ -387,7 +391,7 @@ class Deployment:
 
     def entry_of(self, name: str) -> StoreEntry:
         topics = self.lineage.sources_of(name)
-        timelines = {topic: it for topic, it in self.release.timelines.items() if topic in topics}
+        timelines = {topic: it for topic, it in self.version.timelines.items() if topic in topics}
         if name not in self.lineage.stores:
             return StoreEntry(is_newer=name in self._newer, timelines=timelines)
         lineage, lossy = self.lineage, self.graph.stores[name].lossy_fields
@@ -422,7 +426,7 @@ class Deployment:
         inputs = (topic,) if is_input else tuple(self.lineage.inputs_of(self.lineage.name_of(topic)))
         return inputs if len(inputs) == 1 else ()
 
-    # --- stores of other releases ------------------------------------------------------------------------------------
+    # --- stores of other versions ------------------------------------------------------------------------------------
 
     def changelog_of(self, store: str) -> str:
         return f"{self.graph.app}-{store}{CHANGELOG_SUFFIX}"
@@ -433,7 +437,7 @@ class Deployment:
         return {name: StorePosition(offset=0) for name in gone if name not in self.lineage.topics}
 
     def _stored_topics(self) -> set[str]:
-        names = [it for it in (*self.release.earlier, *self.registry.lineage) if it.endswith(REPARTITION_SUFFIX)]
+        names = [it for it in (*self.version.earlier, *self.registry.lineage) if it.endswith(REPARTITION_SUFFIX)]
         return {*map(self.changelog_of, self.registry.stores), *(f"{self.graph.app}-{name}" for name in names)}
 
     def unused_topics(self) -> list[str]:
@@ -453,7 +457,7 @@ class Deployment:
         for other, meaning in sorted(self.registry.stores.items()):
             if other in self.graph.stores or self.changelog_of(other) not in self.present:
                 continue
-            entry = store_entry(other, self.registry, self.release.earlier, own.depth)
+            entry = store_entry(other, self.registry, self.version.earlier, own.depth)
             has_outputs = {*entry.outputs} & {*own.outputs} or not (entry.outputs or own.outputs)
             if has_outputs and entry.depth == own.depth and _kind(other, meaning) == kind:
                 found.append(other)

@@ -22,9 +22,9 @@ from ottla.client import ConfigError
 from ..runtime.input_merge import Inbox
 from ..runtime.task import Task
 from ..runtime.watermarks import NEVER
-from .history import History
 from .lineage import Lineage
 from .positions import Commit, InputPositions, StoreIdentity, StorePosition, positions_at
+from .topic_reader import TopicReader
 
 log = logging.getLogger("ottla.streams")
 
@@ -32,7 +32,7 @@ POLL_S = 0.005
 BATCHES_AHEAD = 4
 
 
-class Release(NamedTuple):
+class Version(NamedTuple):
     """The stores of a program as a cluster has them.
 
     ``earlier`` names the stores of the program that ran last. ``timelines`` has digests of their topics and sources.
@@ -94,11 +94,11 @@ class CatchUp:
         self.inbox = Inbox([partition[0]])
         self._reading: asyncio.Task[None] | None = None
 
-    def start(self, history: History, now_ms: Callable[[], int], on_records: Callable[[], None]) -> None:
+    def start(self, topic_reader: TopicReader, now_ms: Callable[[], int], on_records: Callable[[], None]) -> None:
         """Begin to read at the last commit."""
 
         async def read() -> None:
-            async with aclosing(history.read(*self.partition, self.committed, self.end)) as batches:
+            async with aclosing(topic_reader.read(*self.partition, self.committed, self.end)) as batches:
                 async for batch in batches:
                     self.inbox.add(batch, now_ms())
                     self._read = batch.offsets[-1] + 1
@@ -130,15 +130,15 @@ class TaskPositions:
 
     def __init__(
         self,
-        release: Release,
-        history: History,
+        version: Version,
+        topic_reader: TopicReader,
         last_commit: Callable[[str, int], Commit | None],
         topics: Sequence[str],
         number: int,
     ) -> None:
-        self._release = release
-        self._lineage = release.lineage
-        self.history = history
+        self._version = version
+        self._lineage = version.lineage
+        self.topic_reader = topic_reader
         self._last_commit = last_commit
         self._topics = topics
         self._number = number
@@ -165,12 +165,12 @@ class TaskPositions:
         self.drop()
         for topic in self._topics:
             commit, names = self._last_commit(topic, self._number), self._lineage.fed[topic]
-            self._inputs[topic] = self._last[topic] = found = self._release.positions(topic, commit)
+            self._inputs[topic] = self._last[topic] = found = self._version.positions(topic, commit)
             self._newest[topic] = found.newest_ms
             for name in names:
-                if error := self._release.refusal((topic, self._number), name, found):
+                if error := self._version.refusal((topic, self._number), name, found):
                     raise error
-            tables = [name for name in names if self._release.catches_up(topic, name, found)]
+            tables = [name for name in names if self._version.catches_up(topic, name, found)]
             caught_up = {table: await self._plan_catch_up(topic, table) for table in tables}
             await self._find_gaps(topic, [name for name in names if name not in tables])
             stores = {name: found.stores[name].skipped_to(found.offset) for name in names} | caught_up
@@ -190,14 +190,14 @@ class TaskPositions:
 
     async def _plan_catch_up(self, topic: str, table: str) -> StorePosition:
         found = self._inputs[topic]
-        start = min(found.offset, await self.history.offset(topic, self._number, "earliest"))
+        start = min(found.offset, await self.topic_reader.offset(topic, self._number, "earliest"))
         position = found.stores[table]
         if position.offset and (found.is_moved or position.offset >= found.offset):
             position = replace(position, is_passed=True)
         if position.offset < start:
             text = "The table %s lacks the deleted records of %s-%d from offset %d to %d."
             log.warning(text, table, topic, self._number, position.offset, start - 1)
-        if position.offset < start or self._release.reads_again(table, found):
+        if position.offset < start or self._version.reads_again(table, found):
             position = replace(position.skipped_to(start), written_ms=0)
         position = replace(position, layout=self._lineage.layout_of(table))
         self._inputs[topic] = found.updated({table: position})
@@ -220,7 +220,7 @@ class TaskPositions:
         if stores and lineage.graph.follows_time:
             # The last records of a repartition topic may all be from its slowest channel.
             if topic not in lineage.graph.repartition_topics or found.newest_ms == NEVER:
-                self._newest[topic] = await self.history.newest_before(
+                self._newest[topic] = await self.topic_reader.newest_before(
                     topic, self._number, found.offset, lineage.event_times, lineage.graph.disorder_ms, found.newest_ms
                 )
             self._gaps[topic] = self._newest[topic], frozenset(lineage.topics[name] for name in behind)

@@ -9,10 +9,10 @@ import pytest
 from ottla.client import ConfigError
 from ottla.client.spi.cluster import commits_of, set_commits
 from ottla.streams import App, Sum, hopping, session, sliding, tumbling, until
-from ottla.streams.releases import history, task_positions
 from ottla.streams.runtime import cluster_io
 from ottla.streams.runtime.input_merge import InputMerger
 from ottla.streams.runtime.transactional_engine import TransactionalEngine
+from ottla.streams.versions import task_positions, topic_reader
 from ottla.streams.windows.step import INCOMPLETE_WINDOW
 
 from .sites import on_a_site
@@ -75,7 +75,7 @@ async def test_a_catch_up_continues_at_its_last_commit(site, monkeypatch):
     await site.send("prices", *((f"k{number}", number, number) for number in range(1, 7)))
     await site.run(billing("stateless"))
     await site.send("orders", ("k1", 1, 9), ("k6", 1, 9))
-    read, begins = history.History.read, []
+    read, begins = topic_reader.TopicReader.read, []
 
     async def stalling(self, topic, number, begin, end):
         begins.append(begin)
@@ -83,7 +83,7 @@ async def test_a_catch_up_continues_at_its_last_commit(site, monkeypatch):
             yield batch
         await asyncio.sleep(1000 * (begin == 0))
 
-    monkeypatch.setattr(history.History, "read", stalling)
+    monkeypatch.setattr(topic_reader.TopicReader, "read", stalling)
     await site.run(billing())
     assert await site.values("bills") == []
     await site.run(billing())

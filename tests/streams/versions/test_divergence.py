@@ -3,8 +3,8 @@
 import pytest
 
 from ottla.protocol.ancestry import Ancestry, Timeline
-from ottla.streams.releases.divergence import divergence, timeline_digest, unused_since
-from ottla.streams.releases.positions import StorePosition, digest
+from ottla.streams.versions.divergence import divergence, timeline_digest, unused_since
+from ottla.streams.versions.positions import StorePosition, digest
 
 POSITION = StorePosition(digest("log"), 5, written_ms=50, timeline=timeline_digest(Timeline("in")))
 OF_0_5 = StorePosition(digest("log"), 5, written_ms=50)
@@ -25,15 +25,20 @@ def copy(parent, cut_ms=None, kind="restore", *, is_lossless=False):
         (POSITION, copy("in", 40), copy("log"), "in was restored"),  # whatever the clocks say
         (POSITION, copy("in", 60), copy("rebuilt"), "in was restored"),
         (POSITION, copy("in", 60), copy("log", 70), "log was restored"),
-        (POSITION, copy("in"), copy("older", 60), "log is a copy of another"),
-        (POSITION, copy("in", 60), copy("older", 60), "log is a copy of another"),
+        (POSITION, copy("in"), copy("older", 60), "log descends from another"),
+        (POSITION, copy("in", 60), copy("older", 60), "log descends from another"),
         (POSITION, copy("forgetful/1", 60, "copy"), copy("forgetful/1", 60, "copy"), ""),
         (POSITION, copy("in"), copy("forgetful/1", 60, "copy"), "log was restored"),
         (IN_MIRROR, copy("in", 60, "promotion"), copy("log"), ""),
         (OF_0_5, copy("in", 40), copy("log"), ""),
         (OF_0_5, copy("in", 60), copy("log"), "in was restored"),
         (StorePosition("", 0), copy("in"), copy("log"), ""),  # after a reset
-        (StorePosition("", 0), copy("in"), copy("log", 60, "undelete", is_lossless=True), "log is a copy of another"),
+        (
+            StorePosition("", 0),
+            copy("in"),
+            copy("log", 60, "undelete", is_lossless=True),
+            "log descends from another",
+        ),
     ],
 )
 def test_a_copy_that_may_have_lost_records_must_have_both_topics(position, source, changelog, cause):

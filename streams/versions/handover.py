@@ -80,7 +80,9 @@ async def _in_flight(deployment: Deployment, topic: str) -> list[InFlight]:
 
     for partition in deployment.partitions_of(topic):
         _, start, end, *_ = await changelogs.bounds(*partition)
-        async for batch in deployment.history.read(*partition, max(start, commits.get(partition, (0, ""))[0]), end):
+        async for batch in deployment.topic_reader.read(
+            *partition, max(start, commits.get(partition, (0, ""))[0]), end
+        ):
             add(record for _, record in identified(batch))
         if pending in deployment.present:
             store = Store[bytes, bytes](StoreSpec("", pending, None, None))
@@ -186,14 +188,14 @@ class Handover:
         store = name.removesuffix(REPARTITION_SUFFIX)
         for other in deployment.predecessors(store) if store in deployment.lineage.stores else ():
             used = f"{self._graph.app}-{other}{REPARTITION_SUFFIX}"
-            if other in deployment.release.earlier and used in deployment.present:
+            if other in deployment.version.earlier and used in deployment.present:
                 return used
         return None
 
     async def _times_in(self, changelog: str) -> list[dict[str, int]]:
         if changelog not in self._saved:
             numbers = range(self._deployment.present[changelog])
-            self._saved[changelog] = [await self._deployment.history.task_times([changelog], n) for n in numbers]
+            self._saved[changelog] = [await self._deployment.topic_reader.task_times([changelog], n) for n in numbers]
         return self._saved[changelog]
 
     async def _find_watermarks(self, step: Step, count: int) -> None:
@@ -206,7 +208,7 @@ class Handover:
                 for key, inherited_ms in step.inherited_times(tasks[0], store).items():
                     times[key] = max(inherited_ms, times.get(key, NEVER))
                 # A store that has only just begun empty is at no watermark, but the earlier windows are not open.
-                has_run = store in self._deployment.release.earlier and INCOMPLETE + store not in tasks[0]
+                has_run = store in self._deployment.version.earlier and INCOMPLETE + store not in tasks[0]
                 if time_ms != NEVER or has_run or any(self.in_flight.values()):
                     self.watermarks[step.name, number] = max(time_ms, self.watermarks.get((step.name, number), NEVER))
 
@@ -216,7 +218,7 @@ class Handover:
         changelogs += [deployment.changelog_of(other) for store in stores for other in self._earlier(store)]
         found = [await self._times_in(topic) for topic in changelogs if deployment.present[topic] == count]
         rewound = {it[0] for name in self._stores for it, at, own in deployment.of(name) if own.offset > at.offset}
-        rewound.update(*map(deployment.lineage.inputs_of, filter(deployment.has_other_history, self._stores)))
+        rewound.update(*map(deployment.lineage.inputs_of, filter(deployment.has_diverged, self._stores)))
         for number in range(count):
             times = merged_times(each[number] for each in found)
             stale = times_of(deployment.graph, {*self._replaced, *rewound}, times)

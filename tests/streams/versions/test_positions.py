@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.common.streams_topics import POSITIONS_CHARS_MAX
-from ottla.streams.releases.positions import InputPositions, StoreIdentity, StorePosition, digest, positions_at
+from ottla.streams.versions.positions import InputPositions, StoreIdentity, StorePosition, digest, positions_at
 
 COMMIT = (7, 'ottla.streams 1 7 50 99 3 20 {"a":{"topic_id":"1"},"b":{"topic_id":"2","offset":4,"missed":[[0,2]]}}')
 
@@ -19,7 +19,7 @@ def test_the_stored_form():
     [
         (COMMIT, StoreIdentity("1", is_newer=True), 7),
         (COMMIT, StoreIdentity("created again"), 0),
-        (COMMIT, StoreIdentity("restored", is_copy=True), 7),
+        (COMMIT, StoreIdentity("restored", has_ancestors=True), 7),
         (COMMIT, StoreIdentity(None), 0),
         ((9, COMMIT[1]), StoreIdentity("1"), 7),
         ((9, ""), StoreIdentity("1"), 9),

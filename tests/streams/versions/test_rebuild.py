@@ -8,9 +8,9 @@ import pytest
 
 from ottla.client import ConfigError, OttlaError
 from ottla.streams import App, Count, Sum, tumbling
-from ottla.streams.releases import history, replay
 from ottla.streams.runtime.input_merge import InputMerger
 from ottla.streams.tools.rebuild import Rebuild, WorkersRunning
+from ottla.streams.versions import replay, topic_reader
 
 from .sites import on_a_site
 
@@ -129,7 +129,7 @@ async def test_an_interrupted_rebuild_is_completed_by_the_next(site, where, monk
             raise InterruptedError
 
     with monkeypatch.context() as patch:
-        patch.setattr(history, "BATCH_RECORDS", 1)
+        patch.setattr(topic_reader, "BATCH_RECORDS", 1)
         patch.setattr(replay, "TURN_RECORDS", 1)
         patch.setattr(replay, "COMMIT_S", -1)
         patch.setattr(Rebuild, "_report_progress" if where == "replay" else "_write", interrupt)

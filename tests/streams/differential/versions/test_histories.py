@@ -8,10 +8,10 @@ import pytest
 
 from ottla.streams.joins import steps
 from ottla.streams.joins.streams import StreamJoinStep
-from ottla.streams.releases import task_positions
-from ottla.streams.releases.deployment import Deployment
-from ottla.streams.releases.handover import Handover
-from ottla.streams.releases.history import History as InputHistory
+from ottla.streams.versions import task_positions
+from ottla.streams.versions.deployment import Deployment
+from ottla.streams.versions.handover import Handover
+from ottla.streams.versions.topic_reader import TopicReader
 from ottla.streams.windows.step import WindowStep
 
 from .histories import History, difference
@@ -65,7 +65,7 @@ def tables_encode_their_rows_again(patch: pytest.MonkeyPatch) -> None:
 
 
 def tables_do_not_catch_up(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(task_positions.Release, "catches_up", lambda *_: False)
+    patch.setattr(task_positions.Version, "catches_up", lambda *_: False)
 
 
 def incomplete_windows_are_emitted(patch: pytest.MonkeyPatch) -> None:
@@ -80,8 +80,8 @@ def complete_windows_are_withheld(patch: pytest.MonkeyPatch) -> None:
     async def too_late(*arguments):
         return await right(*arguments) + 3_000
 
-    right = InputHistory.newest_before
-    patch.setattr(InputHistory, "newest_before", too_late)
+    right = TopicReader.newest_before
+    patch.setattr(TopicReader, "newest_before", too_late)
 
 
 def plan_names_no_missing_input(patch: pytest.MonkeyPatch) -> None:
