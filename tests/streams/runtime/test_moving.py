@@ -108,6 +108,9 @@ def test_a_copy_continues_behind_what_the_file_has(tmp_path: Path, monkeypatch: 
     store = open_store(owner, spec, now)
 
     class Changes:
+        async def offset_at(self, topic: str, partition: int, time_ms: int) -> None:
+            return None
+
         async def read(self, topic: str, partition: int, begin: int, end: int) -> AsyncIterator[Any]:
             begins.append(begin)
             yield end, [(b"tail", (1).to_bytes(8, "big"))]
