@@ -7,10 +7,11 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from ottla.client import Client, connect
+from ottla.client import Client, ConfigError, connect
 from ottla.client.spi.cluster import group_if_any
 from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
+from ottla.streams.tools.plan import plan
 from tests.helpers.polling import until
 from tests.simulation.world import SimulatedCluster
 
@@ -67,6 +68,21 @@ class Deployment:
 
     def start(self, host: Host, app: App) -> asyncio.Task[None]:
         return host.start(ApplicationWorker(app, self._servers, None, str(host.data)).run())
+
+    def start_accepting(self, host: Host, app: App) -> None:
+        """Start a worker beside older ones. Their work may make a store incomplete at any time, which is accepted."""
+
+        async def run() -> None:
+            try:
+                await ApplicationWorker(app, self._servers, None, str(host.data)).run()
+            except ConfigError:
+                async with connect(self._servers) as client:
+                    if not any(row.change == "incomplete" for row in await plan(client, app)):
+                        raise
+                    await plan(client, app, accepts=True)
+                await run()
+
+        host.start(run())
 
     def command(self, tool: Callable[..., Any], *arguments: Any, **options: Any) -> asyncio.Task[Any]:
         async def run() -> Any:

@@ -136,7 +136,8 @@ class History:
     async def _restart(self, host: Any, *, kills: bool) -> None:
         self._note(f"{'kill' if kills else 'stop'} and start {host.name}")
         await host.stop(kills=kills)
-        self._deployment.start(host, self._app())
+        is_rolling = len(self._running) > 1
+        (self._deployment.start_accepting if is_rolling else self._deployment.start)(host, self._app())
 
     async def _stop(self, *, drains: bool, clock_watermark_ms: int = NEVER) -> None:
         deployment, kills = self._deployment, self._kills()
