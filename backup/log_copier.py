@@ -190,7 +190,7 @@ class LogCopier:
                 continue
             if start > log.start:
                 lost = f"offsets {log.start} to {start - 1} of {self._name(log)}"
-                eprint(f"Warning: the backup lacks {lost}. Retention or a trim deleted them during the copy.")
+                eprint(f"Warning: the backup lacks {lost}. Retention or a trim deleted them meanwhile.")
             return LogManifest(log.partition, start, log.end, log.has_gaps, uncommitted, tuple(parts))
 
     async def _uncommitted(self, log: DescribedLog, found: set[Uncommitted], offset: Offset) -> tuple[Uncommitted, ...]:

@@ -56,7 +56,7 @@ def grouped(deletions: Sequence[PendingDeletion]) -> list[list[PendingDeletion]]
     groups = defaultdict(list)
     for each in deletions:
         groups[each.note.folder, each.note.reason].append(each)
-    # A copy of the cluster, or an interrupted node, may have noted the deletion of a topic, too.
+    # A clone of the cluster, or an interrupted node, may have noted the deletion of a topic, too.
     return [each[-1:] if reason == "deleted" else each for (_, reason), each in groups.items()]
 
 
@@ -94,7 +94,7 @@ async def purge(client: Client, deletions: Sequence[PendingDeletion], *, is_forc
             raise OttlaError(f"{problem} {state_of([each])}.", code="OTTLA-POLICY-VIOLATION", hint=hint)
     for each in deletions:
         await _ask(client, PurgeRequest(each.name, is_forced), Purged)
-    eprint("Deleted the parts. Backups keep their copies of the records that were not uploaded at their time.")
+    eprint("Deleted the parts. Backups keep the records that were not uploaded at their time.")
 
 
 async def resume(client: Client, topics: Collection[str]) -> None:

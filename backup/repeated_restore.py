@@ -37,7 +37,7 @@ from .create import BackupSelection, backup_with_retries
 from .in_store import RetryingStore, StoreLocation, own_location
 from .locations import BackupLocation, names_of, read_stored
 from .nodes import Nodes
-from .restored_origins import store_origins
+from .restored_ancestors import store_ancestors
 from .restored_parts import restore_pointers
 from .restored_topics import (
     CONCURRENCY,
@@ -106,7 +106,7 @@ async def add_later_parts(
         with suppress(OttlaError):  # the first error is the one to report
             await finish_topics(client, backup + REPEATED, names)
         raise
-    await store_origins(client, _advanced_origins(cluster, topics, partitions))
+    await store_ancestors(client, _advanced_origins(cluster, topics, partitions))
     await configure_topics(client, names, configs)
     await finish_topics(client, backup + REPEATED, names)
     if gaining:

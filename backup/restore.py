@@ -25,8 +25,8 @@ from .in_store import StoreLocation
 from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
 from .nodes import Nodes
 from .repeated_restore import add_later_parts, renew_backup
+from .restored_ancestors import origin_in_backup, store_ancestors
 from .restored_groups import read_progress, restore_offsets, restore_queues
-from .restored_origins import origin_in_backup, store_origins
 from .restored_parts import (
     PartsPlan,
     check_cluster,
@@ -36,10 +36,10 @@ from .restored_parts import (
     report,
     restore_pointers,
     take_over,
+    warn_of_diverged_logs,
     warn_of_later_partitions,
     warn_of_later_records,
     warn_of_later_topics,
-    warn_of_other_histories,
     with_parts,
 )
 from .restored_schemas import (
@@ -116,7 +116,7 @@ async def _after_damage(client: "Client", location: BackupLocation, name: str) -
             if set(unfinished) & set(await names_with_parts(Nodes(client))):  # they may own the only copy of these
                 return f"{hint} Add --as PREFIX, because the unfinished topics have their names: {' '.join(unfinished)}"
             return (
-                f"{hint} Before that, remove the unfinished topics. That deletes only the copies that this restore has "
+                f"{hint} Before that, remove the unfinished topics. That deletes only what this restore has "
                 f"written. Use ottla topic rm: {' '.join(unfinished)}"
             )
     return hint
@@ -156,7 +156,7 @@ async def _restore(
         if isinstance(location, StoreLocation):
             chosen = await restore_pointers(nodes, image, chosen, ids)
         await _restore_records(nodes, location, chosen, ids)
-        await _restore_origins(client, backup, image, chosen, ids)
+        await _restore_ancestors(client, backup, image, chosen, ids)
         report_sizes(chosen, effective)
         await _restore_groups(client, nodes, location, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
@@ -242,7 +242,7 @@ async def _checked_plan(
         await warn_of_later_topics(location, image)
     await warn_of_later_partitions(location, image, chosen)
     if wanted.is_latest:
-        await warn_of_other_histories(location, tiered)
+        await warn_of_diverged_logs(location, tiered)
     return plan
 
 
@@ -357,11 +357,11 @@ async def _restore_records(
     await restorer.until_whole(logs)
 
 
-async def _restore_origins(
+async def _restore_ancestors(
     client: "Client", backup: Backup, image: MetadataImage, topics: Iterable[RestoreTarget], ids: Mapping[str, TopicId]
 ) -> None:
     origins = {ids[it.name]: origin_in_backup(image, it.topic.topic_id, it.logs, backup.made_ms) for it in topics}
-    await store_origins(client, origins)
+    await store_ancestors(client, origins)
 
 
 async def _restore_groups(

@@ -471,7 +471,7 @@ async def warn_of_later_partitions(
     await bounded_gather(CONCURRENCY, (partial(check, each.topic) for each in topics))
 
 
-async def warn_of_other_histories(location: StoreLocation, topics: Collection[RestoreTarget]) -> None:
+async def warn_of_diverged_logs(location: StoreLocation, topics: Collection[RestoreTarget]) -> None:
     """Warn of the topics whose later parts may be of either of two diverged logs."""
     folders = [topic_folder(location.cluster_id, each.topic.topic_id) for each in topics]
     found = await bounded_gather(CONCURRENCY, (partial(has_other_history, location.store, each) for each in folders))

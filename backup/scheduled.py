@@ -77,7 +77,7 @@ async def _require_one_history(location: StoreLocation, name: str, backup: Backu
     names = sorted(topic for topic, folder in folders.items() if marker_of(folder) in markers)
     if names or f"{NOTES}{location.folder}{CLAIMS}{SHARED}" in markers:
         raise BackupFailed(
-            "the cluster was rolled back or has lost records, or a copy of it has used the store. Earlier backups may "
+            "the cluster was rolled back or has lost records, or a clone of it has used the store. Earlier backups may "
             "have records that the newest lacks: restore them with --backup NAME. Afterwards, this lets them be "
             f"deleted: ottla remote resume {' '.join(names) or 'TOPIC'}",
             DIVERGED,

@@ -33,7 +33,7 @@ from ottla.raft.metadata.placement import inherited_factor
 from .nodes import PAUSE_S, Nodes
 from .pending_deletions import chosen, grouped, pending_deletions, topic_id_of
 from .remote_parts import PartitionParts
-from .restored_origins import new_origin, store_origins
+from .restored_ancestors import new_ancestor, store_ancestors
 from .restored_parts import CONCURRENCY, latest_parts
 from .restored_settings import BY_AGE, BY_SIZE, POLICY
 from .restored_topics import RESTORED, RESTORING, count_machines, finish_topics
@@ -78,7 +78,7 @@ async def undelete(client: Client, topic: str, new_name: str | None = None) -> N
         _require_noted(image, topic)
         pending = _to_restore(await pending_deletions(client), topic, image.cluster_id or "")
         notes = [each.note for each in pending]
-        takes_over = notes[-1].reason == "deleted" and not pending[-1].doubt  # the original of a copy must go on
+        takes_over = notes[-1].reason == "deleted" and not pending[-1].doubt  # the original of a clone must go on
     note, name = notes[-1], new_name or notes[-1].topic
     if not name:
         raise UsageProblem("the name of this topic is not known.", hint="Give it one: --as NAME")
@@ -103,7 +103,7 @@ async def undelete(client: Client, topic: str, new_name: str | None = None) -> N
     topic_id = (await nodes.read_metadata())[1].topics[name].topic_id
     await _attach(nodes, topic_id, pointers)
     if note.reason != "replaced":  # otherwise the topic with that id has had other records at these offsets, too
-        await store_origins(client, {topic_id: _origin(image, note, count, pointers)})
+        await store_ancestors(client, {topic_id: _ancestor(image, note, count, pointers)})
     if takes_over:
         await nodes.send_to_any(TakeOverRequest(topic_id), TakenOver)
     await finish_topics(client, mark, [name])
@@ -112,9 +112,11 @@ async def undelete(client: Client, topic: str, new_name: str | None = None) -> N
         raise incomplete(" ".join(problems[:3]))
 
 
-def _origin(image: MetadataImage, note: DeletionNote, count: int, pointers: Mapping[int, RemotePointer]) -> TopicOrigin:
+def _ancestor(
+    image: MetadataImage, note: DeletionNote, count: int, pointers: Mapping[int, RemotePointer]
+) -> TopicOrigin:
     ends = [pointers[number].end_offset if number in pointers else 0 for number in range(count)]
-    return new_origin(image, note.folder.partition("/")[0], topic_id_of(note), ends, ends, note.noted_ms)
+    return new_ancestor(image, note.folder.partition("/")[0], topic_id_of(note), ends, ends, note.noted_ms)
 
 
 async def _finish_interrupted(client: Client, image: MetadataImage, topic: str, name: str) -> bool:

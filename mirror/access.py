@@ -39,7 +39,7 @@ from .source import GROUP, ResourceConfigs, SourceCluster
 from .stored import OwnedState, Replaced
 
 _PERMISSIONS = {"acls": "Describe", "quotas": "DescribeConfigs", "users": "Describe"}
-EXPOSED = "The source checks permissions, but this cluster is open: every client may read the copy."
+EXPOSED = "The source checks permissions, but this cluster is open: every client may read the mirrored topics."
 EXPOSED_REMEDY = (
     "Secure it: ottla secure, then ottla secure on. If it is meant to be open, run the mirror with --insecure."
 )
@@ -237,7 +237,7 @@ class AccessFollower:
             self._found.append(Notice(problem, "Add those that log in with a password: ottla user add NAME"))
 
     async def _remove_replaced(self, here: MetadataImage, there: MetadataImage) -> bool:
-        """Remove the copies of users whose names now belong to others. Returns whether there were any.
+        """Remove the mirrored users whose names now belong to others. Returns whether there were any.
 
         Otherwise the later user would get the permissions that the mirror does not revoke, such as this cluster's own.
         """

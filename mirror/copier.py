@@ -404,7 +404,7 @@ class _Fetcher:
 
     def _stop(self, copy: PartitionCopy, stopped: Stopped) -> None:
         if self._is_follower:
-            self._release(copy, f"its follower on broker {self._broker} differs from the copy")
+            self._release(copy, f"its follower on broker {self._broker} differs from the mirrored partition")
             return
         self._forget(copy)
         copy.problem, copy.is_stopped, copy.diverged_at = str(stopped), True, stopped.diverged_at
@@ -447,7 +447,7 @@ class _Fetcher:
                 self._release(copy, str(error), is_lasting=not error.retriable)
             elif (offset := comparison.diverged_at) is not None:
                 self._note_offsets(copy, responses[copy])
-                problem = f"the source has lost its records from offset {offset} on, and this may be their only copy"
+                problem = f"the source has lost its records from offset {offset} on, and they may exist only here"
                 self._stop(copy, Stopped(problem, offset))
 
     async def _fetch_again(

@@ -175,7 +175,7 @@ class CutTaker:
                 causes += [f" ({copy} {OPEN_TRANSACTION})" for copy in behind if copy.end == copy.source_stable]
                 cause = next(iter(causes), "")
                 await report(
-                    f"the next cut waits for the copy of {some_of([str(each) for each in behind])}{cause}",
+                    f"the next cut waits for the records of {some_of([str(each) for each in behind])}{cause}",
                     Reason.OPEN_TRANSACTION if causes and not failing else "",
                 )
                 report_s = self._clock.monotonic() + REPORT_S
@@ -195,7 +195,7 @@ class CutTaker:
             copy.complete_ms = view.time_ms
         if (outrun := [str(copy) for copy in reached if copy.is_outrun]) and not self._is_impatient:
             self._note_incomplete()
-            raise IncompleteCut(f"the source has compacted {some_of(outrun)} before the copy reached the cut.")
+            raise IncompleteCut(f"the source has compacted {some_of(outrun)} before the mirror reached the cut.")
         is_exact = view.is_exact or self._ottla is None
         if is_exact and all(copy in reached or copy.is_stopped or copy.is_lasting for copy in view.starts):
             self._incomplete_since_s = None

@@ -88,7 +88,7 @@ def partitions_of(topic: TopicMetadata) -> list[TopicIdPartition]:
     return [TopicIdPartition(id_of(topic), number) for number in range(len(topic.partitions))]
 
 
-async def described_origins(
+async def described_ancestors(
     client: Client, topic_ids: Iterable[TopicId]
 ) -> dict[TopicId, tuple[TopicOrigin | None, Ancestry]]:
     """Return for each topic the topic that it was copied from, or None, and its ancestry. Raises OttlaError."""
@@ -99,9 +99,9 @@ async def described_origins(
     return found
 
 
-async def origins_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[TopicId, TopicOrigin | None]:
+async def ancestors_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[TopicId, TopicOrigin | None]:
     """Return for each topic the topic that it was copied from (its ``TopicOrigin``), or None. Raises OttlaError."""
-    return {topic_id: origin for topic_id, (origin, _) in (await described_origins(client, topic_ids)).items()}
+    return {topic_id: origin for topic_id, (origin, _) in (await described_ancestors(client, topic_ids)).items()}
 
 
 class Destination:
@@ -276,7 +276,7 @@ class Destination:
     async def fence(self, names: Iterable[str], writer: str) -> None:
         """Give topics a new ``mirror.writer``, so that their leaders refuse appends from the previous writer."""
         topics = [self.topics[name] for name in names]
-        origins = await origins_of(self.client, map(id_of, topics))
+        origins = await ancestors_of(self.client, map(id_of, topics))
         changes = [OriginChange(id_of(each), writer_of(each), writer, origins[id_of(each)]) for each in topics]
         refused = await self.alter_origins(changes)
         await self.refresh()

@@ -29,7 +29,7 @@ from ottla.raft.metadata.image import MetadataImage
 
 from . import promotion, registries
 from .configs import changes
-from .destination import Destination, StateStore, id_of, origins_of, partitions_of, writer_of
+from .destination import Destination, StateStore, ancestors_of, id_of, partitions_of, writer_of
 from .groups import GroupWriter, local_progress
 from .removal import Removal, is_saved, stamp_of
 from .roles import read_site, store_site
@@ -134,7 +134,7 @@ class DrillEnd:
 
     async def _truncate(self, topics: list[TopicMetadata]) -> dict[tuple[str, int], int]:
         destination, ends, truncations = self._destination, {}, []
-        origins = await origins_of(self._client, map(id_of, topics))
+        origins = await ancestors_of(self._client, map(id_of, topics))
         logs = await destination.logs(self._writer, (each for topic in topics for each in partitions_of(topic)))
         removal = Removal(destination, self._writer, stamp_of(self._drill.began_ms - 1))  # not the promotion's
         for topic in topics:
@@ -207,7 +207,7 @@ class DrillEnd:
             await self._remove(f"user {name}", partial(client.admin.remove_user, name))
 
     async def _resume(self, topics: list[TopicMetadata]) -> None:
-        name, origins = self._store.state.name, await origins_of(self._client, map(id_of, topics))
+        name, origins = self._store.state.name, await ancestors_of(self._client, map(id_of, topics))
         mirrored = (OriginChange(each, self._writer, name, it and _as_mirrored(it)) for each, it in origins.items())
         if await self._destination.alter_origins(mirrored):
             raise promotion.NotReady("another command is ending the drill.", hint="See: ottla mirror show")

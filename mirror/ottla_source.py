@@ -23,7 +23,7 @@ from ottla.protocol.backups import HeldForBackup, HoldForBackupRequest
 from ottla.protocol.mirror_state import GroupPosition, MirrorState
 from ottla.protocol.mirrors import TopicOrigin, is_state_topic
 
-from .destination import described_origins, mirror_of, writer_of
+from .destination import described_ancestors, mirror_of, writer_of
 from .groups import DormantOffsets, queue_states
 from .kafka_client import SourceLoginFailed
 from .settings import MirrorSettings
@@ -38,7 +38,7 @@ class NotHeld(OttlaError):
     retriable = True
 
 
-class SourceOrigin(NamedTuple):
+class SourceAncestor(NamedTuple):
     """Where a topic of the source came from."""
 
     ancestry: Ancestry
@@ -56,15 +56,15 @@ class OttlaSource:
         self._holder = self.nodes.new_id()
         self._failures = 0  # of holds, in a row
 
-    async def origins(self, topic_ids: Iterable[str]) -> dict[str, SourceOrigin]:
+    async def origins(self, topic_ids: Iterable[str]) -> dict[str, SourceAncestor]:
         """Return where those of these topics came from that still exist."""
         if not (wanted := [TopicId(each) for each in topic_ids]):
             return {}
         await self.nodes.refresh()  # first, so that the origin of a promoted topic is the final one
         topics = self.nodes.topics
         is_mirrored = {each: bool(writer_of(topics[each])) for each in wanted if each in topics}
-        found = await described_origins(self.client, is_mirrored)
-        return {each: SourceOrigin(ancestry, origin, is_mirrored[each]) for each, (origin, ancestry) in found.items()}
+        found = await described_ancestors(self.client, is_mirrored)
+        return {each: SourceAncestor(ancestry, origin, is_mirrored[each]) for each, (origin, ancestry) in found.items()}
 
     async def mirrors_of(self, cluster_id: str) -> list[MirrorState]:
         """Return the states of the mirrors in the source that copy, or have copied, the cluster ``cluster_id``."""

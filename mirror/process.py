@@ -141,7 +141,7 @@ async def _connect(source: SourceCluster, settings: MirrorSettings, destination:
         try:
             await source.refresh()
             if source.cluster_id == destination.cluster_id:
-                hint = "Name the source with --from, and the cluster that gets the copy with --servers."
+                hint = "Name the source with --from, and the destination cluster with --servers."
                 raise MirrorLoop("the source is this cluster itself.", hint=hint)
             return await ottla_source(source, settings, destination.client.cluster)
         except OttlaError as error:

@@ -37,7 +37,7 @@ from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, OriginChange, Topi
 from ottla.protocol.sites import EPOCH_STEP, Site
 from ottla.protocol.topic_patterns import matching, matching_with_positions
 
-from .destination import Destination, StateStore, id_of, mirror_of, origins_of, writer_of
+from .destination import Destination, StateStore, ancestors_of, id_of, mirror_of, writer_of
 from .groups import GroupWriter, Unwritten, live_readers
 from .removal import CONCURRENCY, Removal, stamp_of
 from .roles import as_successor, read_site, state_of_mirror, store_site
@@ -257,7 +257,7 @@ def _uncopied(state: MirrorState, topics: Collection[str]) -> list[str]:
     for name in topics:
         statuses = state.topics[name].partitions if name in state.topics else ()
         if name not in state.cut.topics or name in state.rewinds:
-            found.setdefault("its copy has not begun", []).append(name)
+            found.setdefault("its mirroring has not begun", []).append(name)
         for number, cut in enumerate(state.cut.topics.get(name, ())):
             problem = statuses[number].problem if number < len(statuses) else ""
             if cut is None and (problem or name not in orphans):
@@ -327,7 +327,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     if await _includes(store, promotion, others):
         return await finish(destination, store)
     importing = await release_registry(destination, state) if is_last and state.has_schemas else []
-    await _separate_histories(destination, state, writer, cuts, ends)
+    await _separate_logs(destination, state, writer, cuts, ends)
     await _open(destination, state, writer, cuts, ends)
     if is_last:
         await destination.retrying(partial(_store_role, destination, store, promotion))
@@ -353,7 +353,7 @@ async def _includes(store: StateStore, promotion: Promotion, others: set[str]) -
     return True
 
 
-async def _separate_histories(
+async def _separate_logs(
     destination: Destination,
     state: MirrorState,
     writer: str,
@@ -442,7 +442,7 @@ async def _open(
 ) -> None:
     """Make mirrored topics writable, and store the offset at which each partition forks from the source cluster's."""
     topics = [destination.topics[name] for name in cuts]
-    origins = await origins_of(destination.client, map(id_of, topics))
+    origins = await ancestors_of(destination.client, map(id_of, topics))
     changes = []
     for topic in topics:
         partition_ends = [ends[topic.name, number] for number in range(len(topic.partitions))]

@@ -231,7 +231,7 @@ class RoleFollower:
         wanted = replace(as_standby(here, state, there), peer_servers=servers_of(cached(self._source)))
         if wanted != here and (here.role != "deposed" or state.cut is not None):
             self.here = await store_site(self._destination.client, wanted)
-            log.info("This cluster is the standby of %s in term %d.", wanted.peer, wanted.term)
+            log.info("This is the standby cluster of %s in term %d.", wanted.peer, wanted.term)
 
     def _is_whole_copy(self, here: Site, state: MirrorState) -> bool:
         """Whether this cluster copies all of the source, and has no role towards a third one."""

@@ -186,7 +186,7 @@ class Switcher:
     async def _depose_source(self) -> None:
         site, self._aborted = await read_site(self._source), []
         if site.role != "primary" or site.switch_to not in ("", self._destination.cluster_id):
-            raise NotReady("the source is not the primary, or is switching to another standby.")
+            raise NotReady("the source is not the primary, or is switching to another standby cluster.")
         await self._stored.update(self._begun)
         log.info("Switching: the source finishes its transactions and jobs.")
         site = await store_site(self._source, replace(site, switch="draining", switch_to=self._destination.cluster_id))

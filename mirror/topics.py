@@ -48,9 +48,9 @@ from ottla.raft.metadata.placement import inherited_factor
 
 from . import configs as topic_rules
 from .copier import Copier, PartitionCopy
-from .destination import Destination, id_of, mirror_of, origins_of, partitions_of, writer_of
+from .destination import Destination, ancestors_of, id_of, mirror_of, partitions_of, writer_of
 from .groups import GroupWriter, live_readers
-from .ottla_source import OttlaSource, SourceOrigin
+from .ottla_source import OttlaSource, SourceAncestor
 from .removal import REMOVED, Removal, is_saved, saved_name, stamp_of
 from .settings import MirrorSettings
 from .source import TOPIC, ResourceConfigs, SourceCluster, SourceTopic
@@ -95,15 +95,15 @@ class _Pair(NamedTuple):
         return own.cluster_id == their.cluster_id == self.source_id and own.topic_id == their.topic_id
 
     @property
-    def new_origin(self) -> TopicOrigin:
+    def new_ancestor(self) -> TopicOrigin:
         """The origin with which a copy of the source's topic begins."""
         generation, descent = self.their.generation + 1 if self.their else 1, Descent(self.ancestry.inherited())
         return TopicOrigin(self.source_id, self.topic.topic_id, generation=generation, descent=descent)
 
     @property
-    def continued_origin(self) -> TopicOrigin:
-        """The origin of a copy that continues. The source's topic may have grown, or been promoted, since it began."""
-        return replace(self.own, descent=self.new_origin.descent) if self.own else self.new_origin
+    def continued_ancestor(self) -> TopicOrigin:
+        """The ancestor of a mirrored topic. The source's topic may have grown, or been promoted, since it began."""
+        return replace(self.own, descent=self.new_ancestor.descent) if self.own else self.new_ancestor
 
     def is_failback(self, cluster_id: str, topic_id: str) -> bool:
         """Return whether the source's topic is a copy of the local topic with these ids.
@@ -127,7 +127,7 @@ class _Decisions:
     readers: dict[str, set[str]] | None = None  # the groups with members here, by topic; None: not needed so far
 
     def rewind(self, pair: _Pair, partitions: dict[int, Divergence]) -> None:
-        self.copied[pair.topic.name], self.rewinds[pair.topic.name] = pair.new_origin, partitions
+        self.copied[pair.topic.name], self.rewinds[pair.topic.name] = pair.new_ancestor, partitions
 
 
 class TopicFollower:
@@ -194,14 +194,14 @@ class TopicFollower:
         for name in sorted((self._stored.state.topics.keys() & self._destination.topics.keys()) - selected.keys()):
             is_deleted = self._ottla is not None and name not in self._source.topics
             problem = DELETED if is_deleted else f"{DELETED}, or not selected, or not visible to the mirror's user"
-            remedy = "Its records stay here, also in a promotion, and may be the only copy."
+            remedy = "Its records stay here, also in a promotion, and may exist nowhere else."
             self._name(name, problem, remedy, blocks=False, reason=Reason.DELETED_IN_SOURCE if is_deleted else "")
 
     async def _delete_reset_state(self) -> None:
         """Move the copies of internal topics of Streams that an Ottla source has deleted to the trash.
 
         A reset deletes them, and rewinds the group. With the old state and the new offsets, records would count twice.
-        Java's Kafka Streams records no owner, so the copies of its topics are only renamed.
+        Java's Kafka Streams records no owner, so its mirrored topics are only renamed.
         """
         here, own = dict(self._destination.topics), (self._settings.name, *[""] * self.is_fenced)
         gone = [
@@ -222,7 +222,7 @@ class TopicFollower:
         await self._destination.refresh()
 
     async def _set_aside(self, topic: TopicMetadata) -> None:
-        """Rename the copy of a deleted topic if a group may be the Kafka Streams application that has created it."""
+        """Rename a topic that the source has deleted, if a group may be the Kafka Streams application that owns it."""
         admin = self._destination.client.admin
         groups = (each.group_id for each in (await admin.list_groups()).groups)
         cause = "seems to have the state of a Kafka Streams application that was reset in the source"
@@ -242,9 +242,11 @@ class TopicFollower:
         except OttlaError as error:
             if error.retriable or isinstance(error, Replaced):
                 raise
-            self._name(topic.name, f"{cause}, but the old copy stays: {error.args[0].rstrip('.')}", error.hint)
+            self._name(
+                topic.name, f"{cause}, but the old mirrored topic stays: {error.args[0].rstrip('.')}", error.hint
+            )
             return False
-        log.warning("%s %s. The old copy is in the trash for a day.", topic.name, cause)
+        log.warning("%s %s. The old mirrored topic is in the trash for a day.", topic.name, cause)
         return True
 
     async def _read_configs(self, names: list[str]) -> None:
@@ -283,15 +285,17 @@ class TopicFollower:
         here, found = self._destination.topics, _Decisions({})
         unchanged = {name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)}
         others = (id_of(here[name]) for name in selected if name in here and name not in unchanged)
-        ours = await origins_of(self._destination.client, others)
+        ours = await ancestors_of(self._destination.client, others)
         theirs = {} if self._ottla is None else await self._ottla.origins(it.topic_id for it in selected.values())
         for name, topic in selected.items():
             local = here.get(name)
-            ancestry, their, is_mirrored = theirs.get(topic.topic_id) or SourceOrigin(ancestry_of(topic.topic_id, None))
+            ancestry, their, is_mirrored = theirs.get(topic.topic_id) or SourceAncestor(
+                ancestry_of(topic.topic_id, None)
+            )
             own = unchanged.get(name) or (None if local is None else ours[id_of(local)])
             pair = _Pair(topic, their, own, self._source.cluster_id, ancestry)
             if name in unchanged:
-                found.copied[name] = pair.continued_origin if topic.topic_id in theirs else unchanged[name]
+                found.copied[name] = pair.continued_ancestor if topic.topic_id in theirs else unchanged[name]
             elif is_mirrored and their is not None and their.cluster_id == self._destination.cluster_id:
                 found.loops.append(name)
                 self._name(name, "is mirrored from this cluster to the source", "", blocks=False)
@@ -310,7 +314,7 @@ class TopicFollower:
         """Record in ``found`` whether to copy, rewind or skip a topic. The module's docstring has the rules."""
         name, state = pair.topic.name, self._stored.state
         if name in state.rewinds:
-            found.copied[name] = pair.new_origin
+            found.copied[name] = pair.new_ancestor
         elif local is not None and mirror_of(local):
             await self._decide_mirrored(pair, local, found)
         elif local is not None and pair.is_failback(self._destination.cluster_id, id_of(local)):
@@ -326,11 +330,11 @@ class TopicFollower:
         elif state.ended_ms:
             self._name(name, "is in the source, but was not copied before the promotion", "", blocks=False)
         elif local is None:
-            found.copied[name] = pair.new_origin
+            found.copied[name] = pair.new_ancestor
         elif self.is_fenced or await self._is_empty(local):
             found.rewind(pair, dict.fromkeys(range(len(local.partitions)), Divergence(0, 0)))
         else:
-            remedy = f"These may be their only copy. Back them up before you delete the topic here. {EXCLUDE}"
+            remedy = f"They may exist only here. Back them up before you delete the topic here. {EXCLUDE}"
             self._name(name, "is not copied, because a topic of that name has other records here", remedy)
 
     async def _decide_failback(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
@@ -343,7 +347,7 @@ class TopicFollower:
         if found.readers is None:
             found.readers = await live_readers(self._destination)
         if (name in state.promoted or state.ended_ms) and name not in state.resync_wanted:
-            remedy = "Unless that is a drill, make it a copy of the source again: ottla mirror resync --promoted"
+            remedy = "Unless that is a drill, let it mirror the source again: ottla mirror resync --promoted"
             self._name(name, PROMOTED_LATER, remedy, blocks=False, reason=Reason.PROMOTED_LATER)
         elif name in found.readers and self.is_fenced:
             raise OttlaError("the members of this cluster's groups have not been removed yet.", retriable=True)
@@ -372,7 +376,7 @@ class TopicFollower:
         elif pair.own is not None and not pair.is_copy:
             found.recreated.append(pair)
         else:
-            found.copied[name] = pair.continued_origin
+            found.copied[name] = pair.continued_ancestor
             copies = self._copier.copies.values() if name in self._stored.state.resync_wanted else ()
             if stopped := [copy for copy in copies if copy.key[0] == name and copy.is_stopped]:
                 found.rewind(pair, {copy.key[1]: _divergence_of(copy) for copy in stopped})
@@ -388,7 +392,7 @@ class TopicFollower:
             if not await self._move_to_trash(destination.topics[name], "was deleted and created again in the source"):
                 continue
             await self._stored.update(partial(_with_recreated, name, now_ms))
-            found.copied[name] = pair.new_origin
+            found.copied[name] = pair.new_ancestor
         if found.recreated:
             await destination.refresh()
 
@@ -513,7 +517,7 @@ class TopicFollower:
         admin = self._destination.client.admin
         try:
             await admin.alter_topic_config(name, changes)
-        except OttlaError as error:  # a standby at feature level 6 gets the owner once its upgrade is finalized
+        except OttlaError as error:  # a standby cluster at feature level 6 gets the owner when it is finalized
             if not (is_refused_config(error) and changes.pop(OWNER, None)):
                 raise
             if changes:
@@ -533,11 +537,11 @@ class TopicFollower:
     async def _copy(
         self, selected: Mapping[str, SourceTopic], names: Iterable[str], wanted: Mapping[str, TopicOrigin]
     ) -> None:
-        """Store the origins that are new or have another ancestry, and set the copier's topics to ``names``."""
+        """Store the ancestors that are new or have another ancestry, and set the copier's topics to ``names``."""
         here, writer = self._destination.topics, self._settings.name
         origins = {name: wanted[name] for name in names if writer_of(here[name]) == writer}
         ids = {name: id_of(here[name]) for name in origins}
-        stored = await origins_of(self._destination.client, ids.values())
+        stored = await ancestors_of(self._destination.client, ids.values())
         changes = [
             OriginChange(ids[name], writer, writer, origin)
             for name, origin in origins.items()

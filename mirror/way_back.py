@@ -30,7 +30,7 @@ from ottla.protocol.mirror_state import GroupPosition, KafkaReturn, MirrorState
 from ottla.protocol.mirrors import STATE_PREFIX, TopicOrigin
 from ottla.protocol.topic_patterns import matching
 
-from .destination import Destination, StateStore, described_origins, id_of, partitions_of, writer_of
+from .destination import Destination, StateStore, described_ancestors, id_of, partitions_of, writer_of
 from .groups import local_progress
 from .implicit_access import GRANT_WARNING
 from .kafka_client import SourceUnavailable, refusal
@@ -103,7 +103,7 @@ class WayBack:
     async def _choose(self, state: MirrorState, pattern: str | None) -> Plan:
         here = self._destination.topics
         names = [name for name in matching(pattern or ".*", here) if self._is_candidate(state, name)]
-        origins = await described_origins(self._destination.client, (id_of(here[name]) for name in names))
+        origins = await described_ancestors(self._destination.client, (id_of(here[name]) for name in names))
         plan = Plan({}, [], {}, [])
         for name in names:
             theirs, (origin, ancestry) = self._kafka.topics.get(name), origins[id_of(here[name])]

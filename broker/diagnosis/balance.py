@@ -87,7 +87,7 @@ def describe_pause(balance: BalanceDescription) -> tuple[str, str] | None:
 
 
 def describe_takeover(old: ReplacedNode) -> str:
-    """Return how many of the replicas of a replaced node move to its successor automatically."""
+    """Return how many of the replicas of a replaced node move to its successor node automatically."""
     total, watch = counted(old.replicas, "replica"), "To watch this: ottla partition ls --reassigning"
     if not old.leaderless:
         return f"n{old.successor} takes over its {total} automatically. {watch}"

@@ -68,6 +68,6 @@ def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
 
 
 def automatic_replacement(cluster: "ClusterDescription", node: int) -> "ReplacedNode | None":
-    """Return the state of a node's automatic replacement by a successor, or None if there is none."""
+    """Return the state of a node's automatic replacement by a successor node, or None if there is none."""
     replaced = None if cluster.balance is None else cluster.balance.replacement_of(node)
     return replaced if replaced is not None and replaced.is_automatic else None

@@ -20,7 +20,7 @@ def role_problems(site: Site) -> Iterator[Finding]:
         remedy = "If the switch was interrupted: ottla mirror switch --cancel"
         yield Finding(ERROR, "OTTLA-NOT-PRIMARY", "cluster", text, remedy)
     elif site.role == "deposed":
-        remedy = "ottla mirror run makes it the standby. See its log, and: ottla mirror show"
+        remedy = "ottla mirror run makes it the standby cluster. See its log, and: ottla mirror show"
         yield Finding(ERROR, "OTTLA-NOT-PRIMARY", "cluster", text, remedy)
 
 
@@ -39,7 +39,7 @@ def _of_mirror(name: str, report: "MirrorReport | None") -> Iterator[tuple[Sever
         return
     show = f"ottla mirror show --name {name}"
     if report.state == "running" and report.is_lagging:  # in the other states, a notice has the cause
-        since = "has not finished its first copy after" if report.cut_age_s is None else "has had no complete cut for"
+        since = "has not reached its first cut after" if report.cut_age_s is None else "has had no complete cut for"
         text = f"The mirror {name} {since} {report.lag_s:,.0f} s."
         yield ERROR, "OTTLA-MIRROR-BEHIND", text, f"A failover now would lose data. To see what is behind: {show}"
     promoted = set(report.promoted)

@@ -132,7 +132,7 @@ def _few_replicas(cluster: "ClusterDescription", topics: TopicSummary) -> Iterat
         (2, ADVICE, "two replicas", "While one node is down, new records have a single replica."),
     )
     for count, severity, amount, risk in cases[: possible - 1]:
-        if names := [name for name in topics.few_copies.get(count, ()) if count == 1 or name not in growing]:
+        if names := [name for name in topics.few_replicas.get(count, ()) if count == 1 or name not in growing]:
             which = names[0] if len(names) == 1 else "TOPIC"
             remedy = f"To add replicas: ottla partition move {which} --replicas {possible}"
             if possible == DEFAULT_REPLICATION_FACTOR and growing.issuperset(names):

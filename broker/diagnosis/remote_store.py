@@ -47,7 +47,7 @@ def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> 
         if problem := _node_problem(number, store):
             yield problem
         yield from _failures(number, store)
-    yield from _other_histories(stores.values())
+    yield from _diverged_logs(stores.values())
     if not stores or any(each.is_in_use or not each.is_available for each in stores.values()):
         return
     if without := [f"n{number}" for number in sorted(nodes) if number not in stores]:
@@ -60,7 +60,7 @@ def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> 
     yield _finding("cluster", "not_begun", f"Tiered storage has not begun: {cause}.", remedy, is_urgent=False)
 
 
-def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Finding]:
+def _diverged_logs(stores: Collection[RemoteStoreDescription]) -> Iterator[Finding]:
     diverged = dict(sorted(each for store in stores for each in store.diverged))  # True sorts last
     for topic, is_out_of_date in diverged.items():
         stops = "uploads and deletes" if is_out_of_date else "deletes"

@@ -45,7 +45,7 @@ class TopicSummary:
     holders: set[int] = field(default_factory=set)  # the nodes with replicas
     rebuilt: set[int] = field(default_factory=set)  # the nodes whose replicas others are rebuilding
     displaced: Counter[int] = field(default_factory=Counter)  # by preferred replica, the partitions that others lead
-    few_copies: defaultdict[int, list[str]] = field(default_factory=lambda: defaultdict(list))  # topics, by replicas
+    few_replicas: defaultdict[int, list[str]] = field(default_factory=lambda: defaultdict(list))  # topics, by replicas
     growing: set[str] = field(default_factory=set)  # those of them that the cluster can give three replicas
     # Topics with three replicas that acknowledge what one of them has, by whether they are mirrored.
     alone: defaultdict[bool, list[str]] = field(default_factory=lambda: defaultdict(list))
@@ -74,7 +74,7 @@ class TopicSummary:
     def _add_topic(self, topic: Topic) -> None:
         short = [each for each in topic.partitions if len(each.target) < DEFAULT_REPLICATION_FACTOR]
         if short:
-            self.few_copies[min(len(each.target) for each in short)].append(topic.name)
+            self.few_replicas[min(len(each.target) for each in short)].append(topic.name)
             if topic.name in INTERNAL_TOPICS or all(each.gains_replicas and not each.pinned for each in short):
                 self.growing.add(topic.name)
         elif not (first := topic.partitions[0]).adding and rules_of(first, topic.configs, self.defaults).minimum == 1:

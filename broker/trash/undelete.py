@@ -265,7 +265,7 @@ class Undelete:
         self._mark, self._topic_id = mark, topic_id
 
     def _holders(self) -> tuple[tuple[BrokerId, ...], ...]:
-        """Return the replicas of each partition that can rename their directories, or nothing if a copy is needed."""
+        """Return the replicas of each partition that can rename their directories, or nothing if copying is needed."""
         image, entry, request = self._survey.image, self._entry, self._request
         if (
             request.is_trimmed
@@ -304,7 +304,9 @@ class Undelete:
         """Create the topic into which the records are copied."""
         old, name = self._survey.topic(self._entry), self._request.name
         if (mark := self._present()) is None:
-            configs = self._configs(self._mark) | {"flush": "ack"}  # the copy is durable before it replaces the trash
+            configs = self._configs(self._mark) | {
+                "flush": "ack"
+            }  # the records are durable before the trash is emptied
             machines = count_machines(self._manager.image.brokers)
             factor = inherited_factor(old.replication_factor, machines, gains_replicas=old.gains_replicas)
             self._check_room(factor or min(DEFAULT_REPLICATION_FACTOR, machines))
@@ -335,7 +337,7 @@ class Undelete:
         if rooms and (share := int(size * min(1, factor / len(rooms)))) > (room := statistics.median_high(rooms)):
             raise ApiError(
                 ErrorCode.POLICY_VIOLATION,
-                f"nothing was undeleted, because the copy needs about {show_bytes(share)} on each node, and only "
+                f"nothing was undeleted, because copying needs about {show_bytes(share)} on each node, and only "
                 f"{show_bytes(room)} are free above the reserve. Purge other items of the trash, or enlarge the "
                 "disks. To keep the trash for longer meanwhile: ottla config set trash.retention.ms=7d",
             )

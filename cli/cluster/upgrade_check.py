@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 BACKUP_BYTES = 64 << 20
-"""Free space for a copy of the metadata, which has a few MB."""
+"""Free space for a backup of the metadata, which has a few MB."""
 
 
 class UpgradeCheck(NamedTuple):
@@ -116,8 +116,8 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     yield UpgradeCheck("settled", not waiting, waiting or "no node is catching up")
     yield _quorum(len(voters_of(cluster)), len(voters_of(cluster)) - len(idle_voters(cluster)))
     full = [number for number, each in responses.items() if (each.room_bytes or each.free_bytes) < BACKUP_BYTES]
-    trouble = f"{_named(full)} have less than {BACKUP_BYTES >> 20} MiB free for a copy. Free some disk space."
-    yield UpgradeCheck("backup", not full, trouble if full else "all nodes have space for a copy of the metadata")
+    trouble = f"{_named(full)} have less than {BACKUP_BYTES >> 20} MiB free for a backup. Free some disk space."
+    yield UpgradeCheck("backup", not full, trouble if full else "all nodes have space for a backup of the metadata")
     replaced = replaced_installations(cluster)
     found = f"{replaced.text} {replaced.remedy}" if replaced else "no node reports that its files were replaced"
     yield UpgradeCheck("files", not replaced, found)

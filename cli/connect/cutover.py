@@ -63,7 +63,8 @@ def _raise_failures(refusals: Refusals, incomplete: list[OttlaError]) -> None:
         )
     if incomplete:
         raise kind(
-            "the copy is not complete.", hint="The lines above name what it lacks. Keep Kafka until it has that."
+            "not everything has been copied.",
+            hint="The lines above name what is missing. Keep Kafka until that is copied.",
         )
 
 
@@ -89,7 +90,7 @@ async def _plan(configured: Configured, offsets_topic: str, groups: list[str], c
     if not compares:
         eprint(
             f"{name} changes records, so they are not compared with Kafka's. If it drops or adds records, or another "
-            "producer has written to a copy, the groups skip or repeat some."
+            "producer has written to these topics, the groups skip or repeat some."
         )
     for line in dict.fromkeys([*plan.notes, *map(str, plan.incomplete)]):
         eprint(line)

@@ -78,7 +78,7 @@ def _check_successors(moves: "Sequence[Move]", replaced: Mapping[int, int]) -> N
             new = move.after[0]
             old, name = predecessors[new], "{}-{}".format(*move.topic_partition)
             raise OttlaError(
-                f"n{new} would get the only copy of {name}, but it runs in place of n{old}, whose disk could return.",
+                f"n{new} would get the one replica of {name}, but it runs in place of n{old}, whose disk could return.",
                 code="OTTLA-NODE-AWAY",
                 hint=f"Check that the disk of n{new} is mounted. If it is a new disk: ottla node decommission {old}",
             )

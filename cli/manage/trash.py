@@ -36,7 +36,7 @@ def _show(items: list[TrashItem], output: Output) -> None:
         row |= {"since": time_cell(each.time_ms), "until": time_cell(each.expires_ms)}
     show_rows(rows, COLUMNS + ("problem",) * any(each.problem for each in items), output)
     if silent := sorted({node for each in items for node in each.silent_nodes}):
-        eprint(f"The figures lack the copies on nodes that do not respond: {some_of([f'n{it}' for it in silent])}.")
+        eprint(f"The figures lack the replicas on nodes that do not respond: {some_of([f'n{it}' for it in silent])}.")
 
 
 def list_deleted(servers: str, output: Output) -> None:

@@ -9,7 +9,7 @@ from ottla.client.client import Client
 from ottla.common.command_errors import UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_duration, some_of
 from ottla.mirror import promotion
-from ottla.mirror.destination import Destination, StateStore, origins_of
+from ottla.mirror.destination import Destination, StateStore, ancestors_of
 from ottla.mirror.roles import read_site
 from ottla.mirror.settings import read_settings
 from ottla.mirror.source import SourceCluster
@@ -97,7 +97,7 @@ async def resync(client: Client, name: str | None, pattern: str | None, *, with_
         await sites.end_drill(client, name, yes=yes)
         return
     if with_promoted and await _is_deposed(client, site, state):
-        eprint("This cluster is deposed. It becomes the standby by itself while ottla mirror run runs.")
+        eprint("This cluster is deposed. It becomes the standby cluster by itself while ottla mirror run runs.")
         return
     stopped = [name for name, topic in state.topics.items() if any(each.is_stopped for each in topic.partitions)]
     promoted = state.promoted - state.returns.keys() if with_promoted else frozenset()
@@ -114,7 +114,7 @@ async def _is_deposed(client: Client, site: Site, state: MirrorState) -> bool:
         await asyncio.sleep(sites.DEPOSE_S)
         site = await _site_of(client, state)
     if site.is_successor or state.drill is not None:
-        hint = "To exchange the roles, run at the standby: ottla mirror switch"
+        hint = "To exchange the roles, run at the standby cluster: ottla mirror switch"
         raise promotion.NotReady(f"nothing changed, because of this cluster's role: {site.summary}.", hint=hint)
     return site.has_successor and (site.role == "deposed" or bool(state.promoted))
 
@@ -151,7 +151,7 @@ async def _resync(
 
 async def _written_since(destination: Destination, names: Iterable[str]) -> str:
     targets = list(destination.partitions(name for name in names if name in destination.topics).values())
-    origins = await origins_of(destination.client, {each.topic_id for each in targets})
+    origins = await ancestors_of(destination.client, {each.topic_id for each in targets})
     logs = (await destination.nodes.describe_logs(targets)).values()
     count = sum(it.end - origin.end(it.partition) for it in logs if (origin := origins[it.topic_id]) is not None)
     return f"This cluster has got {counted(count, 'record')} since the promotion."

@@ -41,9 +41,7 @@ def mirror_app() -> typer.Typer:
     )
     app.command(
         "run",
-        description=(
-            "Copy topics, groups, schemas and permissions until Ctrl-C. The copies are read-only until promoted."
-        ),
+        description=("Copy topics, groups, schemas and permissions until Ctrl-C. Topics are read-only until promoted."),
         epilog=SETTINGS + "\n" + examples("ottla mirror run --from kafka1:9092", "ottla mirror run mirror.toml"),
     )(_run)
     app.command(
@@ -56,18 +54,18 @@ def mirror_app() -> typer.Typer:
     app.command(
         "switch",
         description=(
-            "Make this standby the primary, and the primary its standby. Nothing is lost, and SDK programs follow."
+            "Let this standby cluster and the primary exchange roles. Nothing is lost, and SDK programs follow."
         ),
         epilog=examples("ottla mirror switch --servers standby1:7080", "ottla mirror switch --cancel"),
     )(_switch)
     app.command(
         "failover",
-        description="The primary is lost: make this standby the primary at its last cut, and depose the old one.",
+        description="The primary is lost: depose it, and let this standby cluster take over at its last cut.",
         epilog=examples("ottla mirror failover --servers standby1:7080"),
     )(_failover)
     app.command(
         "drill",
-        description="Make this standby writable for a test. The primary is not touched.",
+        description="Make this standby cluster writable for a test. The primary is not touched.",
         epilog=examples("ottla mirror drill --servers standby1:7080", "ottla mirror drill --end"),
     )(_drill)
     app.command(
@@ -79,9 +77,7 @@ def mirror_app() -> typer.Typer:
     )(_resend)
     app.command(
         "promote",
-        description=(
-            "Let mirrored topics take records, once the source is quiet. A standby has switch, failover and drill."
-        ),
+        description=("Let mirrored topics take records, once the source is quiet. For a standby cluster, use switch."),
         epilog=examples("ottla mirror promote", "ottla mirror promote --topic 'shop.*'"),
     )(_promote)
     app.command(
@@ -158,7 +154,7 @@ def _switch(
 
 def _failover(
     force: Annotated[
-        bool, typer.Option("--force", description="Also if this cluster is deposed, or has no complete copy.")
+        bool, typer.Option("--force", description="Also if this cluster is deposed, or has no complete cut.")
     ] = False,
     name: Name = None,
     yes: Yes = False,
@@ -236,7 +232,7 @@ def _promote(
 def _resync(
     topic: TopicPattern = None,
     promoted: Annotated[
-        bool, typer.Option("--promoted", description="Also make promoted topics copies of the source again.")
+        bool, typer.Option("--promoted", description="Also let promoted topics mirror the source again.")
     ] = False,
     name: Name = None,
     yes: Yes = False,

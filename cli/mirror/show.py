@@ -35,7 +35,7 @@ async def show(client: Client, name: str | None, output: Output) -> None:
     if client.cluster.latest is not None and (site := client.cluster.latest.site).peer_id:
         _print(f"\nThis cluster's role: {site.summary}.")
         if site.is_successor and site.peer_servers:
-            _print(f"To see its standby: ottla mirror show --servers {','.join(site.peer_servers)}")
+            _print(f"To see its standby cluster: ottla mirror show --servers {','.join(site.peer_servers)}")
 
 
 def _show_reports(reports: list[MirrorReport]) -> None:

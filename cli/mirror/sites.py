@@ -26,7 +26,7 @@ from .show import notices_text
 
 DEPOSE_S = 2.0
 """How long a failover waits to hear that a primary which still runs is deposed."""
-AT_STANDBY = "Give this command at the standby: --servers HOST:PORT"
+AT_STANDBY = "Give this command at the standby cluster: --servers HOST:PORT"
 
 
 class _Standby(NamedTuple):
@@ -58,7 +58,7 @@ async def _standby(client: Client, name: str | None) -> _Standby:
     destination, store = await opened(client, name or site.mirror or None)
     state = store.state
     if not state.is_from_ottla or state.is_partial or site.peer_id not in ("", state.source_id):
-        problem = f"the mirror {state.name} does not make this cluster a standby, which copies all of an Ottla cluster."
+        problem = f"the mirror {state.name} does not copy all of an Ottla cluster, so this is no standby cluster."
         raise UsageProblem(problem, hint="To make its topics writable: ottla mirror promote")
     if site.peer_id:
         return _Standby(destination, store, site, is_derived=False)
@@ -71,9 +71,9 @@ async def _standby(client: Client, name: str | None) -> _Standby:
 def wrong_role(site: Site) -> NotReady:
     """Return the refusal of a command that needs another role."""
     hints = {
-        "primary": "It is the primary already. A switch, failover or drill is for the standby, if it is to take over.",
+        "primary": "It is the primary already. A switch, failover or drill is for the standby cluster.",
         "drill": "End it first: ottla mirror drill --end",
-        "deposed": "ottla mirror run makes it the standby. If the new primary is lost: ottla mirror failover --force",
+        "deposed": "ottla mirror run makes it a standby cluster. If the primary is lost: ottla mirror failover --force",
         "standby": "Copy its promoted topics again first: ottla mirror resync --promoted",
     }
     if site.is_provisional:
@@ -130,8 +130,11 @@ async def switch(client: Client, name: str | None, *, yes: bool) -> None:
         store, lambda it: (it.source_site or NO_SITE).role == "standby", switches.REVERSAL_S
     ):
         hint = f"See the log of ottla mirror run, and: ottla mirror show --servers {','.join(site.peer_servers)}"
-        raise incomplete("the old primary refuses writers, but is not the standby yet.", hint)
-    eprint("The old primary is its standby. SDK programs follow. Give Kafka and HTTP clients this cluster's addresses.")
+        raise incomplete("the old primary refuses writers, but is not the standby cluster yet.", hint)
+    eprint(
+        "The old primary is its standby cluster. SDK programs follow. "
+        "Give Kafka and HTTP clients this cluster's addresses."
+    )
 
 
 async def cancel_switch(client: Client, name: str | None) -> None:
@@ -229,7 +232,7 @@ async def _report_role(standby: _Standby) -> None:
         raise wrong_role(site)
     eprint(f"This cluster is the primary now, in term {site.term}.")
     if await switches.await_state(standby.store, lambda state: not state.is_source_writable, DEPOSE_S):
-        eprint("The old primary is deposed, and becomes the standby.")
+        eprint("The old primary is deposed, and becomes the standby cluster.")
     else:
         notice = undeposed(standby.store.state)
         eprint(f"{notice.problem}\n  {notice.remedy}")
@@ -240,7 +243,7 @@ async def _report_role(standby: _Standby) -> None:
 
 
 async def drill(client: Client, name: str | None, *, yes: bool) -> None:
-    """Make this standby writable as a failover would, without any effect on the primary."""
+    """Make this standby cluster writable as a failover would, without any effect on the primary."""
     destination, store, _, _ = standby = await _standby(client, name)
     if store.state.drill is None:
         _require_ready(standby)
@@ -265,14 +268,14 @@ async def end_drill(client: Client, name: str | None, *, yes: bool) -> None:
     if store.state.drill is None:
         if site.role != "standby":
             raise wrong_role(site)
-        eprint("No drill runs. This cluster is the standby.")
+        eprint("No drill runs. This is the standby cluster.")
         return
     created = await _check_drill_end(standby)
     facts = [f"These topics are deleted: {', '.join(created)}."] if created else []
     confirm("Remove all records, offsets, schemas and users of the drill?", yes, facts)
     await promotion.finish(destination, store)
     _report_drill(ended := await drills.DrillEnd(destination, store, saves=False).run())
-    eprint("The drill has ended. This cluster is the standby again.")
+    eprint("The drill has ended. This is the standby cluster again.")
     if ended.left:
         raise incomplete("not all that the drill has created was removed.", hint="Remove the rest by hand.")
 

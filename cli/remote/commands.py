@@ -140,7 +140,7 @@ def _resume(
     confirm(
         f"Go on with this cluster's records of {some_of(topics)}? Other records that the remote store has for them are "
         "deleted after the grace period, and retention deletes parts again. The next hourly backup deletes all but "
-        "the newest three backups. Never do this on a copy whose original is still needed.",
+        "the newest three backups. Never do this on a clone whose original is still needed.",
         yes,
     )
     with_client(servers, lambda client: resume(client, topics), secret_file=secret_file)

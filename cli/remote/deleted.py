@@ -42,7 +42,7 @@ def show_deletions(deletions: Sequence[PendingDeletion], output: Output) -> None
             eprint("Parts that a restore has left out stay until you purge them.")
         if any(each.user == each.note.topic and each.user for each in deletions):
             resume = f"ottla remote resume TOPIC{SERVERS_OPTION.get()}"
-            eprint(f"To withdraw what a copy of this cluster has noted for a topic: {resume}")
+            eprint(f"To withdraw what a clone of this cluster has noted for a topic: {resume}")
 
 
 def purge_question(deletions: Sequence[PendingDeletion]) -> str:
@@ -52,6 +52,6 @@ def purge_question(deletions: Sequence[PendingDeletion]) -> str:
     parts, size = sum(each.parts for each in counted_once), sum(each.size_bytes for each in counted_once)
     return (
         f"Delete {counted(parts, 'part')} of {some_of(names)} ({show_bytes(size)}) from the remote store now? Their "
-        "records cannot be brought back, also not by a backup in the store. If this cluster is a copy that shares the "
+        "records cannot be brought back, also not by a backup in the store. If this cluster is a clone that shares the "
         "store, its original loses them too."
     )

@@ -81,7 +81,7 @@ async def _check_no_mirror(client: Client) -> None:
     for name in await mirror_names(client):
         if (await read_state(client, name)).state.has_schemas:
             raise OttlaError(
-                f"the mirror {name} copies schemas into this registry, so ids from another copy could conflict.",
+                f"the mirror {name} copies schemas into this registry, so ids from another registry could conflict.",
                 hint="Run this command after the mirror's last topic is promoted.",
             )
 

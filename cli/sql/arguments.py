@@ -87,7 +87,7 @@ class TableFlags:
             self._of(topic)["latest"] = "merge" if merge else True
         for topic in [*history_of, *([""] if history else [])]:
             if self._of(topic).setdefault("latest", False):
-                raise UsageProblem(f"{topic or 'a query'} cannot have both the newest rows and the history")
+                raise UsageProblem(f"{topic or 'a query'} cannot have both the newest rows and all changes")
         for flag, texts in scoped.items():
             for text in texts or ():
                 self._add(flag, text)

@@ -45,7 +45,7 @@ async def claim(cluster: Cluster, topic: TopicMetadata, owner: Owner) -> bool:
     The caller has evidence that the topic is its own. If the cluster's feature level or the caller's permissions do not
     allow the change, the topic works as before, and the caller's next start tries again.
     """
-    if OWNER in topic.configs or is_being_copied(topic.configs):  # a copy gets its original's configs
+    if OWNER in topic.configs or is_being_copied(topic.configs):  # it gets its ancestor's configs
         return OWNER in topic.configs
     try:
         await alter_configs(cluster, topic=topic.name, broker=None, changes=owner.config, validate_only=False)

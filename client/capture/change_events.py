@@ -92,7 +92,7 @@ class _Target(NamedTuple):
     decimals: Decimals | None
     declares_table: bool
     same_types: bool
-    origin: tuple[str, str] = ("", "")  # the schema and table to declare, if an event has named them
+    source_table: tuple[str, str] = ("", "")  # the schema and table to declare, if an event has named them
 
 
 def unwrap(
@@ -141,10 +141,10 @@ def source_table(value: bytes) -> tuple[str, str] | None:
     event = event.payload or event
     if event.op not in ROW_OPERATIONS and event.op != "t":
         raise _no_change(event)
-    return _origin(event)
+    return _source_table(event)
 
 
-def _origin(event: _Event) -> tuple[str, str] | None:
+def _source_table(event: _Event) -> tuple[str, str] | None:
     source = _source(event)
     if "\0" in f"{source.schema}{source.db}{source.table}":
         raise ValueError("a name has the character NUL")
@@ -179,7 +179,9 @@ class _ColumnReader:
         types |= {name: "bytea" for name in types if types[name] == "point" and self._learn(name)[1].name == "bytes"}
         if types and target.declares_table:
             # Partial, so that no column is dropped: unlike postgres-source, Debezium copies no rows after a rename.
-            self.headers = ((TABLE, _encode(TableHeader(DEBEZIUM, *target.origin, columns=types, is_partial=True))),)
+            self.headers = (
+                (TABLE, _encode(TableHeader(DEBEZIUM, *target.source_table, columns=types, is_partial=True))),
+            )
         elif types:
             self.headers = ((TYPES, _encode(types)),)
         if types and field is not None:
@@ -260,7 +262,7 @@ class _EventReader:
             self._check_truncate(event)
             return TRUNCATE_KEY, None, headers
         if self._target.declares_table and self._table is None and value is not None:
-            self._read_origin(event)
+            self._read_source_table(event)
         keys, fields = self._key(key or b"{}")
         names = tuple(fields)
         if names not in self._with_key:
@@ -283,9 +285,9 @@ class _EventReader:
             self._rows = _column_reader(self._target, self._table, bytes(outer.schema), "after", connector)
         return self._rows
 
-    def _read_origin(self, event: _Event) -> None:
-        if (origin := _origin(event)) and origin != self._target.origin:
-            self._given_target = self._target = self._target._replace(origin=origin)
+    def _read_source_table(self, event: _Event) -> None:
+        if (source_table := _source_table(event)) and source_table != self._target.source_table:
+            self._given_target = self._target = self._target._replace(source_table=source_table)
             self._keys = self._rows = None
 
     def _decode(self, value: bytes) -> _Event:

@@ -562,7 +562,7 @@ class Cluster:
         return self.succession.outlasts(error_for(response.error, response.message, response.info))
 
     def _error_for(self, code: ErrorCode, message: str, info: ErrorInfo | None) -> OttlaError:
-        """Return the error for a node's refusal. Raises it if it names a successor that is not followed."""
+        """Return the error for a node's refusal. Raises it if it names a new primary that is not followed."""
         error = error_for(code, message, info)
         if (refusal := self.succession.refusal(error)) is not None:
             raise refusal

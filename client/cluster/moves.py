@@ -17,7 +17,7 @@ class Moved(ConnectionLost):
 
 
 class MovedTopic(NamedTuple):
-    """A topic at the successor. ``timelines`` has those since the one that was left, if they are known."""
+    """A topic at the new primary. ``timelines`` has those since the one that was left, if they are known."""
 
     name: str
     topic_id: TopicId

@@ -50,7 +50,7 @@ async def check_is_final(cluster: Cluster, topic: str) -> None:
 
 
 async def describe_origin(cluster: Cluster, topic_id: str) -> OriginsDescribed:
-    """Return the origin and the growths of a topic. Raises OttlaError."""
+    """Return the ancestor and the growths of a topic. Raises OttlaError."""
     until_s = cluster.clock.monotonic() + LAG_S
     while True:
         response = (await cluster.ask_any(DescribeOriginsRequest((TopicId(topic_id),)))).response

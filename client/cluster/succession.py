@@ -136,7 +136,7 @@ class Succession:
         return (not site.admits_work or site.term > self._term) and self._may_move()
 
     def refusal(self, error: OttlaError) -> OttlaError | None:
-        """Note a node's retriable error. Returns a final error if it names a successor that is not followed."""
+        """Note a node's retriable error. Returns a final error if it names a new primary that is not followed."""
         if error.reason not in _FENCES:
             return None
         self._watch()  # the client may not know yet that the cluster has a standby

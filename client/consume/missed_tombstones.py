@@ -15,7 +15,7 @@ from ..errors import OttlaError
 
 
 class TombstonesMissed(OttlaError):
-    """Compaction has removed tombstones that the consumer had not read, so a copy may still have deleted keys."""
+    """Compaction has removed tombstones that the consumer had not read, so its table may still have deleted keys."""
 
     code = "OTTLA-TOMBSTONES-MISSED"
 
@@ -53,8 +53,8 @@ def tombstones_missed(key: TopicPartition, offset: int, removed: RemovedTombston
     """Build the error for a reader at ``offset``."""
     return TombstonesMissed(
         f"{key}: compaction has removed tombstones below offset {removed.below} while this reader was at {offset}, so "
-        "a table or copy that it keeps may still have deleted keys. Tombstones stay only for delete.retention.ms if "
+        "a table or cache that it keeps may still have deleted keys. Tombstones stay only for delete.retention.ms if "
         "the topic sets it, or if the reader has no group.",
-        hint="Empty the copy and read from the start, or continue without these deletions: seek, or ottla group seek "
+        hint="Empty that table and read from the start, or continue without these deletions: seek, or ottla group seek "
         f"GROUP --to earliest, or --to {key.topic}:{key.partition}:{offset}.",
     )

@@ -151,7 +151,8 @@ def _of_roles(state: MirrorState, now_ms: int) -> Iterator[Notice]:
         yield undeposed(state)
     if names := sorted(name for name, time_ms in state.recreated.items() if now_ms - time_ms < MIRRORED_MS):
         problem = (
-            f"{each_of(names)} was deleted and created again in the source. The old copy is in the trash for a day."
+            f"{each_of(names)} was deleted and created again in the source. "
+            "The old mirrored topic is in the trash for a day."
         )
         yield Notice(problem, "To keep its records: ottla topic undelete TOPIC --as NAME")
 

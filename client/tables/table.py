@@ -53,7 +53,7 @@ SAMPLE = 1000
 """The sample size if ``sample`` is None but the table's range has no values, so that the whole topic is sampled."""
 FIRST_RECORDS = 16
 """This many records at each end of a partition show whether a topic has the changes of a database table."""
-HISTORY_HINT = "Give latest=False to read the change events themselves."
+CHANGES_HINT = "Give latest=False to read the change events themselves."
 _NO_ROWS = ErrorInfo(Reason.NO_CURRENT_ROWS)
 UNFIT_HINT = (
     "Give the field another type in `schema`, or infer from all records with sample=None. A time without a zone needs "
@@ -304,11 +304,11 @@ class Table:
             rows = unwrap(await self._events(chunk), declares_table=True, bad=bad)
         except Undetermined as cause:
             raise ConfigError(
-                f"the rows of {self.topic} cannot be read: {cause}", hint=HISTORY_HINT, info=_NO_ROWS
+                f"the rows of {self.topic} cannot be read: {cause}", hint=CHANGES_HINT, info=_NO_ROWS
             ) from None
         for index, reason in bad.items():
             error = UndecodableRecord(self.topic, chunk.partition, chunk.offsets[index], "value", ValueError(reason))
-            error.hint, error.info = HISTORY_HINT, _NO_ROWS
+            error.hint, error.info = CHANGES_HINT, _NO_ROWS
             self._report.skip(error)
         return rows
 
@@ -352,7 +352,7 @@ class Table:
         if is_trimmed and (origins or not self._newest or await self._captured(ranges)):
             log.warning(
                 "The first records of %s were deleted, so rows that were not written since are missing. If the first "
-                "copy of a captured table is gone, this shows the remedy: ottla doctor",
+                "snapshot of a captured table is gone, this shows the remedy: ottla doctor",
                 self.topic,
             )
 

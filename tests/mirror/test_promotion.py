@@ -265,7 +265,7 @@ async def lose_the_source_within_transactions(s: Sites) -> None:
                 await transaction.send("out", value)
                 await transaction.flush()
             await fast.commit_offsets({("in", 0): 1}, "g")
-        await s.b.until_named("waits for the copy of out-0")
+        await s.b.until_named("waits for the records of out-0")
         await slow.send("out", b"slow 2")
         await slow.commit_offsets({("in", 0): 2}, "g")
         s.processes[0].pause()  # the next cut is due already
@@ -448,8 +448,8 @@ def test_a_forced_promotion_without_a_cut_says_so(monkeypatch) -> None:
         await s.a.admin.create_topic("t", 1)
         await s.a.send("t", *[bytes(10_000)] * 50)
         s.mirror(rate="20KB")
-        await s.b.until_named("waits for the copy of t-0")
-        assert "waits for the copy of t-0" in await s.b.refusal()
+        await s.b.until_named("waits for the records of t-0")
+        assert "waits for the records of t-0" in await s.b.refusal()
         with pytest.raises(OttlaError, match="t-0 is not at the cut"):
             await s.b.promote(force=True)
         assert 0 < len(await s.b.values("t")) < 50
@@ -470,7 +470,7 @@ def test_a_drill_changes_nothing_at_a_primary_whose_promoted_mirror_still_runs()
         await s.b.promote(force=True)
         await s.b.send("new", b"drill")
         await s.a.until_named("new, old was promoted in the source")
-        assert "make it a copy of the source again" in await s.a.refusal()
+        assert "let it mirror the source again" in await s.a.refusal()
         await s.a.send("new", b"2")
         await s.b.resync(promoted=True)
         await s.b.next_cut()

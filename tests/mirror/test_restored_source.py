@@ -42,7 +42,7 @@ async def resync(s: Sites, forks: dict[str, int]) -> dict[str, list]:
     """Expect that these topics stop at these offsets, and are equal after a resync. Returns the saved values."""
     await s.b.next_cut()
     stopped = {each.topic: each.problem for each in (await s.b.report()).topics if each.problem}
-    problem = "the source has lost its records from offset {} on, and this may be their only copy"
+    problem = "the source has lost its records from offset {} on, and they may exist only here"
     assert stopped == {name: problem.format(fork) for name, fork in forks.items()}
     await s.b.resync()
     await s.b.next_cut()

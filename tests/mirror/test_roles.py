@@ -433,7 +433,7 @@ def test_a_mirror_of_chosen_topics_makes_no_standby():
         await sites.a.send("t", b"0")
         sites.mirror(topics="t")
         await sites.b.next_cut()
-        with pytest.raises(OttlaError, match="does not make this cluster a standby"):
+        with pytest.raises(OttlaError, match="is no standby cluster"):
             await sites.b.failover()
         assert [(await read_site(each.client)).version for each in (sites.a, sites.b)] == [0, 0]
 
@@ -526,7 +526,7 @@ def test_what_the_standby_removes_for_a_trim_or_a_recreated_topic_is_in_its_tras
         await a.admin.delete_topic("t")
         await a.admin.create_topic("t", 2)
         await a.send("t", b"new")
-        await b.until_named("The old copy is in the trash")
+        await b.until_named("The old mirrored topic is in the trash")
         for _ in range(2):
             await b.next_cut()
         assert [await b.values("t"), await b.values("trimmed"), await b.offsets("g")] == [[b"new"], [], {}]

@@ -320,7 +320,7 @@ def test_a_copy_deletes_no_part_of_the_original(later: int, mistake: str) -> Non
         await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})
         assert [topic for topic, _ in await diverged_topics(t.client)] == ["t"]
         assert "ottla remote resume t" in (await problems(t))[0]
-        assert "another history" in (await check_store(t.client, False)).findings[-1].problem
+        assert "a diverged log" in (await check_store(t.client, False)).findings[-1].problem
         await (t.client.admin.delete_records("t", {0: 25}) if mistake == "trim" else t.client.admin.delete_topic("t"))
         await restart_all(t)
         await asyncio.sleep(GRACE_S + DAY_S)
@@ -487,7 +487,7 @@ def test_a_copy_that_runs_beside_an_idle_original_deletes_nothing(mistake: str) 
             copy.kill("c1")
             await restart_all(t)
             assert await t.read() == t.written
-            with pytest.raises(BackupFailed, match="a copy of it has used the store"):
+            with pytest.raises(BackupFailed, match="a clone of it has used the store"):
                 await back_up_and_prune(client, store_of(t))
             await resume(client, ["t"])
             await back_up_and_prune(client, store_of(t))

@@ -40,7 +40,7 @@ def test_a_healthy_or_finished_mirror_has_no_finding(changes: dict) -> None:
         ({"seen_ms": 1, "whole_ms": 1}, ERROR, "does not run", "ottla mirror run"),
         ({"promotion": Promotion(("a",), False, "")}, ERROR, "promotion of a has begun", "ottla mirror promote"),
         ({"whole_ms": 1}, ERROR, "no complete cut", "ottla mirror show --name main"),
-        ({"whole_ms": 1, "cut": None}, ERROR, "first copy", "ottla mirror show --name main"),
+        ({"whole_ms": 1, "cut": None}, ERROR, "first cut", "ottla mirror show --name main"),
         ({"notices": (Notice("No schemas.", "Set registry.", blocks=True),)}, ERROR, "No schemas.", "Set registry."),
         (FINISHED | {"notices": (LATE,)}, WARNING, "later records", "Move its producers."),
         (FINISHED | {"saved": ("removed.a",)}, ADVICE, "removed.a", "ottla consume"),

@@ -72,7 +72,7 @@ async def test_only_the_rows_of_the_page_are_built() -> None:
 def test_only_the_problems_that_are_shown_are_examined() -> None:
     offline = topic((), replicas=(3,), leader=None)
     seen = observation(three(), (msgspec.structs.replace(offline, name=name) for name in NAMES))
-    seen.topics.few_copies.clear()
+    seen.topics.few_replicas.clear()
     with counted_lines() as lines:
         (finding,) = diagnose(seen)
     assert finding.facts["count"] == len(NAMES)

@@ -1,4 +1,4 @@
-"""Records the origin of each restored topic, so that sinks and Streams can resume in it. See protocol/ancestry.py.
+"""Records the ancestor of each restored topic, so that sinks and Streams can resume in it. See protocol/ancestry.py.
 
 The origin is the topic that was backed up. It is stored while the restored topic still refuses producers, so every
 topic of a finished restore has one.
@@ -32,7 +32,7 @@ def fork_offset(log: LogManifest) -> int:
     return max(first_open, 0 if log.remote is None else log.remote.end_offset)
 
 
-def new_origin(
+def new_ancestor(
     image: MetadataImage, cluster_id: str, topic_id: str, forks: Sequence[int], ends: Sequence[int], time_ms: int
 ) -> TopicOrigin:
     """Return the TopicOrigin for a copy of the topic ``topic_id``. Its generation is that topic's plus one."""
@@ -47,11 +47,11 @@ def origin_in_backup(image: MetadataImage, topic_id: TopicId, logs: Iterable[Log
     """Return the origin of a topic that is restored from these logs."""
     ordered = sorted(logs, key=lambda log: log.partition)
     forks, ends = [fork_offset(log) for log in ordered], [log.log_end for log in ordered]
-    return new_origin(image, image.cluster_id or "", topic_id, forks, ends, made_ms)
+    return new_ancestor(image, image.cluster_id or "", topic_id, forks, ends, made_ms)
 
 
-async def store_origins(client: Client, origins: Mapping[TopicId, TopicOrigin]) -> None:
-    """Store the topics' origins in the metadata. Raises OttlaError."""
+async def store_ancestors(client: Client, origins: Mapping[TopicId, TopicOrigin]) -> None:
+    """Store the topics' ancestors in the metadata. Raises OttlaError."""
     for changes in _commands(origins):
         response = (await client.cluster.ask_any(AlterOriginsRequest(changes), attempt_s=TIMEOUT_S)).response
         if isinstance(response, ErrorResponse):

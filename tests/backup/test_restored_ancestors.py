@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.backup import restored_origins
+from ottla.backup import restored_ancestors
 from ottla.client.cluster import origins
 from ottla.protocol.config_tables import RESTORE_BACKUP
 from ottla.protocol.mirrors import MIRROR_WRITER, TopicOrigin
@@ -47,8 +47,8 @@ async def test_a_mirror_is_not_restored_and_its_topics_become_ordinary_ones(clie
 
 
 def test_large_restores_take_several_commands():
-    large = TopicOrigin("c", "t", (0,) * (restored_origins.COMMAND_PARTITIONS // 2))
-    assert [len(each) for each in restored_origins._commands(dict.fromkeys("abc", large))] == [2, 1]
+    large = TopicOrigin("c", "t", (0,) * (restored_ancestors.COMMAND_PARTITIONS // 2))
+    assert [len(each) for each in restored_ancestors._commands(dict.fromkeys("abc", large))] == [2, 1]
 
 
 def test_the_sdk_knows_the_config_of_a_restore():
