@@ -57,8 +57,7 @@ async def keep_inherited(
     try:
         defaults = await _defaults(client, applied or {})
     except NotAuthorized:
-        defaults = {name: {NEWEST_TABLES.topic[name].default} for name in NEWEST_TABLES.defaults.values()}
-        defaults |= {name: set() for name in (POLICY, BY_AGE, BY_SIZE)}  # a wrong guess would delete records
+        defaults = _assumed_defaults()
         reason = "This user may not read the defaults of this cluster."
     own = {topic.name: topic.configs for topic in await client.admin.list_topics(current=True)}
     effective: dict[str, dict[str, str]] = {}
@@ -82,6 +81,12 @@ async def keep_inherited(
     if applied is not None and (dropped := sorted(of_nodes - NEWEST_TABLES.defaults.keys())):
         eprint(f"Settings of single nodes are not restored: {', '.join(dropped)}. See: ottla config set --help")
     return effective
+
+
+def _assumed_defaults() -> dict[str, set[str]]:
+    """Return the built-in defaults, but no value for the configs where a wrong guess would delete records."""
+    built_in = {name: {NEWEST_TABLES.topic[name].default} for name in NEWEST_TABLES.defaults.values()}
+    return built_in | {name: set() for name in (POLICY, BY_AGE, BY_SIZE)}
 
 
 def _warn_of_unsupported(configs: Collection[tuple[str, str]]) -> None:

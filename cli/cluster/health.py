@@ -88,18 +88,13 @@ def observe(
 
     If the seeds belong to several clusters, ``healthy`` is false. ``clusters`` groups their addresses by cluster id.
     """
-    accounts = [(address, account) for address in seeds if (account := probe(*address)) is not None]
-    account = _best_account([account for _, account in accounts])
-    if account.get("quorum_leader") is None:  # the named nodes may be isolated
-        others = [(str(host), int(port)) for _, host, port in account.get("voters", ())]
-        account = _best_account([account, *filter(None, (probe(*each) for each in others if each not in seeds))])
+    clusters, account = _ask_seeds(seeds, probe)
     listed = (*account.get("voters", ()), *account.get("members", ()))
     members = {int(number): (str(host), int(port)) for number, host, port in listed}
     nodes: list[tuple[int | None, HostAndPort]] = [*sorted(members.items())] or [(None, seed) for seed in seeds]
     reports = {address: probe(*address) for _, address in nodes}
     rows = [_row(number, at, reports[at], ready, unsettled, account.get("cluster_id")) for number, at in nodes]
     leader = account.get("quorum_leader")
-    clusters = _by_cluster(accounts)
     able = [(row, at) for row, (_, at) in zip(rows, nodes, strict=True) if _makes_diagnosis(reports[at])]
     diagnosis = _ask_diagnosis(able, leader, diagnose)
     # A rollback must be able to wait for its last node, although no node can then make a diagnosis.
@@ -115,6 +110,18 @@ def observe(
         "diagnosis": None if diagnosis is None else faults,
         "unexamined": ["partitions", "programs"] if diagnosis is None else diagnosis["unexamined"],
     }
+
+
+def _ask_seeds(
+    seeds: list[HostAndPort], probe: Callable[[str, int], dict[str, Any] | None]
+) -> tuple[dict[str, list[str]], dict[str, Any]]:
+    """Return the addresses of the seeds by cluster id, and the most up-to-date report of a node."""
+    accounts = [(address, account) for address in seeds if (account := probe(*address)) is not None]
+    account = _best_account([account for _, account in accounts])
+    if account.get("quorum_leader") is None:  # the named nodes may be isolated
+        others = [(str(host), int(port)) for _, host, port in account.get("voters", ())]
+        account = _best_account([account, *filter(None, (probe(*each) for each in others if each not in seeds))])
+    return _by_cluster(accounts), account
 
 
 def _makes_diagnosis(account: dict[str, Any] | None) -> bool:
