@@ -58,7 +58,7 @@ async def change[T](
 
 
 async def grow_copy(cluster: Cluster, name: str, partitions: int) -> None:
-    """Add partitions to a copy of a topic that has grown, even if the copy is compacted. Raises OttlaError."""
+    """Add partitions to a topic whose ancestor has grown, even if it is compacted. Raises OttlaError."""
     await change(
         cluster, CreatePartitionsRequest(name, partitions, new_id(cluster.rng), keys_have_moved=True), TopicChanged
     )

@@ -68,6 +68,20 @@ async def test_a_loaded_cluster_changes_its_release_node_by_node(stages: tuple[s
             assert "Traceback" not in node.log, node.log[-3000:]
 
 
+async def test_health_ends_the_wait_after_the_first_node_and_after_its_rollback(tmp_path: Path) -> None:
+    cluster, released = Cluster(tmp_path, 3), Release(LAST, tmp_path / "released")
+    for node in cluster:
+        node.environment = released.environment
+    async with cluster:
+        await make_topic(cluster.servers, "t", partitions=3)
+        wait = ("health", "-w", "--exit-when-healthy", "-o", "json", "--servers", ",".join(cluster.servers))
+        for release in (None, released):
+            await exchange(cluster.node(3), release)
+            done = await asyncio.to_thread(ottla, *wait)
+            assert done.returncode == 0, done.stderr
+            assert (json.loads(done.stdout)["diagnosis"] is None) == (release is released)
+
+
 async def add_an_observer_and_lose_another(cluster: Cluster, directory: Path) -> int:
     """Return the number of the lost node. The cluster still lists it."""
     voters = ",".join(cluster.servers)
