@@ -215,8 +215,8 @@ class TaskPositions:
         for name in stores:
             begin = found.stores[name].offset
             text = "The store %s %s: it lacks %s-%d from offset %d to %d. ottla streams rebuild adds these records."
-            what = "has a gap" if begin else "begins empty"
-            log.warning(text, name, what, topic, self._number, begin, found.offset - 1)
+            report, what = (log.warning, "has a gap") if begin else (log.info, "begins empty")
+            report(text, name, what, topic, self._number, begin, found.offset - 1)
         if stores and lineage.graph.follows_time:
             # The last records of a repartition topic may all be from its slowest channel.
             if topic not in lineage.graph.repartition_topics or found.newest_ms == NEVER:

@@ -201,7 +201,8 @@ def summing(*stores):
 @on_a_site
 async def test_the_plan_and_the_log_name_what_an_aggregate_lacks(site, monkeypatch):
     logged = []
-    monkeypatch.setattr(task_positions.log, "warning", lambda text, *arguments: logged.append(text % arguments))
+    for level in ("info", "warning"):
+        monkeypatch.setattr(task_positions.log, level, lambda text, *arguments: logged.append(text % arguments))
     await site.topics("sales", "a", "b")
     rows = []
     for number, stores in enumerate(["a", "ab", "a", "ab", "ab"]):
