@@ -121,7 +121,7 @@ COMMANDS: dict[str, Callable[[], typer.Typer | _Command]] = {
     "dev": lambda: dev_app(),
     "health": lambda: _Command(
         _health,
-        "Check that every node is settled, and that all partitions serve clients. The exit code is 0 if so.",
+        "Check that all nodes are settled and all partitions serve. The exit code is 0 if so.",
         examples("ottla health", "ottla health -w --exit-when-healthy --timeout 30"),
     ),
     "status": lambda: _Command(
