@@ -200,9 +200,9 @@ def summing(*stores):
 
 @on_a_site
 async def test_the_plan_and_the_log_name_what_an_aggregate_lacks(site, monkeypatch):
-    logged = []
-    for level in ("info", "warning"):
-        monkeypatch.setattr(task_positions.log, level, lambda text, *arguments: logged.append(text % arguments))
+    noted, warned = [], []
+    monkeypatch.setattr(task_positions.log, "info", lambda text, *arguments: noted.append(text % arguments))
+    monkeypatch.setattr(task_positions.log, "warning", lambda text, *arguments: warned.append(text % arguments))
     await site.topics("sales", "a", "b")
     rows = []
     for number, stores in enumerate(["a", "ab", "a", "ab", "ab"]):
@@ -219,8 +219,8 @@ async def test_the_plan_and_the_log_name_what_an_aggregate_lacks(site, monkeypat
         ("continues", (first, third)),
     ]
     assert await site.values("b") == [10, 1010, 11010]
-    assert "The store b begins empty: it lacks sales-0 from offset 0 to 0" in logged[0]
-    assert "The store b has a gap: it lacks sales-0 from offset 2 to 2" in logged[1]
+    assert "The store b begins empty: it lacks sales-0 from offset 0 to 0" in "".join(noted)
+    assert "The store b has a gap: it lacks sales-0 from offset 2 to 2" in warned[0]
     await site.send("sales", ("tea", 100_000, 8))
     await site.run(summing("a"))
     assert (await site.plan(summing("a", "b")))["b"].change == "incomplete", "an acceptance covers only one gap"
