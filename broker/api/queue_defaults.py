@@ -22,6 +22,7 @@ from ottla.protocol.offsets import EARLIEST
 from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
 
 from ..coordinator.group.coordinator import GroupCoordinator
+from ..coordinator.group.share.state import ShareGroupState
 from ..errors import ApiError
 from ..replication.log_configs import topic_settings
 from ..replication.replica_manager import ReplicaManager
@@ -59,7 +60,7 @@ def automatic_configs(configs: Mapping[str, str]) -> list[str]:
 
 
 class QueueDefaults:
-    """Gives new share groups default configs, so that failed jobs are retried with a backoff and never lost.
+    """Gives share groups default configs, so that failed jobs are retried with a backoff and never lost.
 
     ``node_attempts`` is the node's setting for all groups. If somebody has changed it, it also applies to queues.
     """
@@ -80,7 +81,7 @@ class QueueDefaults:
         """Set the defaults of a new group, which the block creates. Yields whether it has a dead-letter config.
 
         The configs of users are kept, and the automatic retries of an existing group become the present defaults. A
-        Kafka client's group gets the defaults only if it has a config that Kafka lacks. Raises ApiError.
+        Kafka client's group gets only the dead letters, unless it has a config that Kafka lacks. Raises ApiError.
         """
         group = request.group_id
         self._refuse_compacted(request)
@@ -110,13 +111,18 @@ class QueueDefaults:
         known = self._configs(group)
         automatic = automatic_configs(known)
         has_dead_letters = TOPIC_CONFIG in known or known.get(PER_TOPIC_CONFIG) == "true"
-        if not request.topics or (is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)):
+        if not (group and request.topics):
             return has_dead_letters
-        is_new = group not in self._coordinator.shard_of(group).state
-        values = self._retries_for(known, automatic) if is_new or automatic else {}
-        if is_new and START not in known:
-            values[START] = request.start or EARLIEST
-        if is_new and TOPIC_CONFIG not in known:
+        state = self._coordinator.shard_of(group).state
+        is_new = group not in state
+        lacks_dead_letters = isinstance(state.groups.get(group), ShareGroupState) and not has_dead_letters
+        values: dict[str, str] = {}
+        if not is_for_kafka or not known.keys().isdisjoint(NOT_IN_KAFKA):
+            if is_new or {*automatic} - {TOPIC_CONFIG, PER_TOPIC_CONFIG}:  # otherwise Kafka's clients have created it
+                values = self._retries_for(known, automatic)
+            if is_new and START not in known:
+                values[START] = request.start or EARLIEST
+        if TOPIC_CONFIG not in known and (is_new or lacks_dead_letters):
             values |= {TOPIC_CONFIG: queue_topic(request.topics[0]), PER_TOPIC_CONFIG: "true"}
         if values:
             values[AUTOMATIC] = ",".join(sorted({*automatic, *values.keys() - known.keys()}))
@@ -126,7 +132,8 @@ class QueueDefaults:
             if is_new:
                 raise
             log.warning("queue.configs_kept", group=group, problem=str(refused))  # its workers need no controller
-        return is_new or has_dead_letters
+            return has_dead_letters
+        return True
 
     def _retries_for(self, known: Mapping[str, str], automatic: list[str]) -> dict[str, str]:
         """Return the default retry configs that a group lacks, or has with an earlier release's automatic values."""

@@ -10,6 +10,7 @@ import pytest
 from ottla.broker.coordinator.runtime import partition_of
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.helpers.polling import wait_until
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
 if not hasattr(confluent_kafka, "ShareConsumer"):
@@ -117,7 +118,10 @@ def test_what_is_released_comes_again_and_what_is_rejected_does_not(
         send(client, "judged", 4, 0)
         work([join("judged")], 6, judge)
         assert sorted(tried) == [(b"0", 1), (b"1", 1), (b"1", 2), (b"1", 3), (b"2", 1), (b"3", 1)]
-        assert client.admin.describe_group("judged-workers").lag == 0
+        # The rejected job is done only when its dead letter is written.
+        wait_until(lambda: client.admin.describe_group("judged-workers").lag, accept=lambda lag: lag == 0)
+        with client.consumer("dlq.judged") as dead:
+            assert [record.value for record in dead.read_to_end()] == [b"2"]
 
 
 def test_members_get_new_partitions(servers: LocalCluster, join: Callable[..., Any]) -> None:

@@ -13,6 +13,7 @@ import pytest
 import ottla.client as ottla
 from ottla.cli.main import run
 from ottla.client import dead_letters
+from ottla.client.administration.configs import alter_group_configs
 from ottla.client.administration.group_requests import send_to_coordinator
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 from tests.helpers.polling import freeze, until
@@ -118,7 +119,7 @@ async def test_a_retry_in_several_requests_begins_with_the_first_job(client, mon
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_queues(client, ordered, caplog):
+async def test_a_group_of_kafkas_consumers_has_dead_letters_and_if_ordered_all_defaults(client, ordered, caplog):
     name = f"java-{ordered}"
     await fill(client, name, [b"ann"], ordered=ordered or None)
     join = ShareGroupHeartbeatRequest(name, "member", 0, None, (name,))
@@ -126,9 +127,23 @@ async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_que
     await client.admin.list_topics(current=True)  # the coordinator has made the change, and other nodes may lack it
     configs = {each.name: each.value for each in await client.admin.group_config(name)}
     found = configs["share.auto.offset.reset"], configs["errors.deadletterqueue.topic.name"]
-    assert found == (("earliest", f"dlq.{name}") if ordered else ("latest", ""))
+    assert found == ("earliest" if ordered else "latest", f"dlq.{name}")
     async with client.queue(name, group=name):
-        assert ("has no dead-letter topic" in caplog.text) is not ordered
+        assert "has no dead-letter topic" not in caplog.text
+    await client.admin.list_topics(current=True)
+    assert {each.name: each.value for each in await client.admin.group_config(name)} == configs
+
+
+@pytest.mark.parametrize("chosen", [None, ""])
+async def test_an_existing_group_gets_dead_letters_unless_they_are_turned_off(client, chosen):
+    name, config = f"bare-{chosen}", "errors.deadletterqueue.topic.name"
+    await fill(client, name, [b"ann"])
+    async with client.queue(name, group=name):
+        await alter_group_configs(client.cluster, name, {config: chosen})
+    async with client.queue(name, group=name):
+        await client.admin.list_topics(current=True)
+    found = {each.name: each.value for each in await client.admin.group_config(name)}[config]
+    assert found == ("" if chosen == "" else f"dlq.{name}")
 
 
 async def test_a_worker_that_was_frozen_begins_no_job_that_another_has_finished(client, servers):
