@@ -524,8 +524,7 @@ class Sender:
         elif error in _GAP:
             if accumulator.refused_for_gap(batch, until_s=until_s):
                 return
-            is_transactional = accumulator.limits.transactional
-            if batch.maybe_stored and (batch.split is not None or not is_transactional) and accumulator.give_up(batch):
+            if self._is_in_doubt(batch) and accumulator.give_up(batch):
                 self._on_failed(batch, self._in_doubt(batch, "the topic has refused the retry"))
         elif error.retriable:
             is_refused = error in _NEVER_STORED or is_full or refused.reason is Reason.NO_REPLICA
@@ -623,6 +622,10 @@ class Sender:
             is_in_doubt = await may_be_copied(self._cluster, move, batch, acknowledged.get(batch.target, 0))
             if is_in_doubt and self._accumulator.give_up(batch):
                 self._on_failed(batch, self._in_doubt(batch, "the client has moved to the new primary"))
+
+    def _is_in_doubt(self, batch: PendingBatch) -> bool:
+        """Whether a batch whose sequence was refused may be stored. The error of a whole transaction needs no doubt."""
+        return batch.maybe_stored and (batch.split is not None or not self._accumulator.limits.transactional)
 
     def _in_doubt(self, batch: PendingBatch, reason: str) -> OttlaError:
         return DeliveryTimeout(
