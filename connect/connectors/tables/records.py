@@ -75,6 +75,11 @@ class RecordShape(NamedTuple):
         return (self.table.source, self.table.schema, self.table.table) if self.table else ()
 
     @property
+    def is_from_debezium(self) -> bool:
+        """Whether the records are events of Debezium itself, and not those of ``postgres-source`` in its format."""
+        return self.has_named_key and self.table is None
+
+    @property
     def dialect(self) -> str:
         return self.table.dialect if self.table else ""
 

@@ -2,7 +2,7 @@
 
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import pairwise, takewhile
+from itertools import takewhile
 from typing import NamedTuple
 
 from ottla.client.capture.connect_types import is_column_for
@@ -25,7 +25,7 @@ class TableDefinition:
     def __init__(
         self, access: TableAccess, table: DestinationTable, *, may_alter: bool, altering: Callable[[str], None]
     ) -> None:
-        self._database, self._warn, self._may_alter, self._altering = access.database, access.warn, may_alter, altering
+        self._database, self._may_alter, self._altering = access.database, may_alter, altering
         self._followed: object = None  # the last topic and types that ``follow_event_types`` has seen
         self.table = table
 
@@ -49,7 +49,7 @@ class TableDefinition:
             and bool(before)
         )
         may_rekey = is_rekeyed and self._may_alter and (is_new or not self._renamed(run, facts))
-        if _is_from_debezium(run):  # it declares no types by which a missing key column could be added
+        if run.shape.is_from_debezium:  # it declares no types by which a missing key column could be added
             may_rekey = may_rekey and all(map(self.table.column, shape.key))
         if is_rekeyed and not (may_rekey and await self._database.is_empty(self.table)):
             await self._rename_key(run, facts)
@@ -62,24 +62,10 @@ class TableDefinition:
             await self._reload()
         if shape.key:
             facts.put_key(topic, shape.key)
-        self._note_key_places(run, facts)
-
-    def _note_key_places(self, run: RecordRun, facts: Facts) -> None:
-        """Remember which columns follow Debezium's key columns. Warns if one may be new, although its name is not."""
-        topic, columns = run.records.topic, _event_columns(run)
-        for name, following in pairwise([*columns, ""]):
-            if name in run.shape.key:
-                if facts.get(Fact.NEXT_COLUMN, topic, name) in set(map(_crc, columns[: columns.index(name)])):
-                    self._warn(
-                        f"{self.table.name}.{name} has moved in the source. If the source has instead dropped it and "
-                        "added a column with other values, the stored rows have wrong keys. In that case, "
-                        + NEW_SNAPSHOT.format(topic)
-                    )
-                facts.put(Fact.NEXT_COLUMN, (topic, name), _crc(following))
 
     def _renamed(self, run: RecordRun, facts: Facts) -> list[tuple[str, str]]:
         """Return the old and new names of key columns if renames alone explain the new key, and otherwise []."""
-        if _is_from_debezium(run):  # its events do not tell a renamed column from a replaced one
+        if run.shape.is_from_debezium:  # its events do not tell a renamed column from a replaced one
             return []
         before = facts.key(run.records.topic)
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
@@ -94,7 +80,7 @@ class TableDefinition:
         before, names, renamed = facts.key(topic), run.shape.key, self._renamed(run, facts)
         if not self._may_alter or not renamed:
             hint = f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}")
-            if _is_from_debezium(run):
+            if run.shape.is_from_debezium:
                 hint = (
                     f"If the rows of {self.table.name} have the new key's values, change its primary key. If the "
                     "source has only renamed a column, and the sink had written all earlier events, rename it there "
@@ -183,17 +169,6 @@ class TableDefinition:
 
 def _crc(text: str) -> int:
     return zlib.crc32(text.encode())
-
-
-def _is_from_debezium(run: RecordRun) -> bool:
-    return run.shape.has_named_key and run.shape.table is None
-
-
-def _event_columns(run: RecordRun) -> list[str]:
-    """Return the columns of an event of Debezium itself in the source's order, or [] for other records."""
-    if not _is_from_debezium(run):
-        return []
-    return [*dict(run.shape.schema_types)] or [*named_key(next(filter(None, run.records.values), None))]
 
 
 def declared_type(database: Database, run: RecordRun, name: str) -> str:

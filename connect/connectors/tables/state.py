@@ -57,10 +57,10 @@ class Fact(IntEnum):
     HAS_STAGED = -10  # topic, connector, setting: 1 if they have ever staged a batch
     EVENT_TYPE = -11  # topic, column: the CRC-32 of its type in the schema of the last event of Debezium
     NOTATION = -12  # topic, partition, and a ``Notation`` of Debezium's keys in it: the id of the table
-    NEXT_COLUMN = -13  # topic, key column: the CRC-32 of the name of the column after it in Debezium's rows
+    # Release 0.5.0 has used -13.
     BINARY_KEYS = -14  # topic, size in bytes: 1 if the topic has had a key that is a binary integer of this size
     EVENT_COLUMNS = -15  # topic, the CRC-32 of the columns of some of Debezium's events: the id of the table
-    NEWEST_COLUMN = -16  # topic, column: 1 if the newest of these has it, 2 if it is also filled, and otherwise 0
+    NEWEST_COLUMN = -16  # topic, column: twice its place in the newest of these, plus 1 if it is filled; 0 if dropped
     NEWEST_COLUMNS_MS = -17  # topic: the timestamp of the first event that was seen with them
     EVENT_TABLE = -18  # the schema and table that Debezium's events name: the id of the table
 

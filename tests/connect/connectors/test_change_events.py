@@ -360,11 +360,32 @@ async def test_a_key_column_with_a_new_name_holds_the_topic_until_the_copy_has_t
     assert await copy.rows("new") == [(1,)] * (op == "u")
 
 
-async def test_a_key_column_that_may_be_replaced_under_its_name_is_reported_once(lite, caplog):
-    await lite.write(*records(event("c", 1, 5)), **EVENTS)
-    for number in (2, 3):
-        await lite.write(record(event("c", number)[0], keyed("c", v=5, id=number)[1]), **EVENTS)
-    assert caplog.text.count("things.id has moved in the source") == 1
+def of_columns(names, *, has_schema=True):
+    """Return the insertion of a row with these columns."""
+    key, value = keyed("c", **dict.fromkeys(names.split(), 1))
+    key = {"schema": struct(id=INTEGER), "payload": {"id": 1}}
+    return (key, value) if has_schema else (key["payload"], value["payload"])
+
+
+@pytest.mark.parametrize("has_schema", [True, False])
+@pytest.mark.parametrize(
+    ("layouts", "column"), [(["id v", "v id"], "id"), (["id v w", "id w v"], "v"), (["id v w", "id w", "id w v"], "v")]
+)
+async def test_a_column_that_may_be_replaced_under_its_name_holds_the_topic(lite, layouts, column, has_schema):
+    await lite.sql("CREATE TABLE things (id integer PRIMARY KEY, v integer, w integer)")
+    *earlier, last = (of_columns(each, has_schema=has_schema) for each in layouts)
+    for each in earlier:
+        await lite.write(*records(each), **EVENTS)
+    with pytest.raises(DestinationError, match=f"dropped {column} and added it again"):
+        await lite.write(*records(last), **EVENTS)
+    await lite.write(*records(last), **EVENTS, migrated_columns=[f"t.{column}"])
+
+
+async def test_a_rename_is_noticed_within_a_batch_of_events_without_a_schema(lite):
+    await lite.sql("CREATE TABLE things (id integer PRIMARY KEY, v integer, w integer)")
+    events = records(of_columns("id v", has_schema=False), of_columns("id w", has_schema=False))
+    with pytest.raises(DestinationError, match="renamed v to w"):
+        await lite.write(*events, **EVENTS)
 
 
 def test_registered_schemas_show_which_columns_a_migration_has_filled():
