@@ -5,7 +5,6 @@ Such a key has older records in one partition, and newer ones in another. So one
 count. A sample shows whether the topic has keys at all, and whether it has grown before its ancestry recorded that.
 """
 
-import logging
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -19,8 +18,6 @@ from .positions import InputTopic, SinkPositions, ordered_count
 from .task import TopicsChanged
 from .timestamp_merge import UNPLACED, TimestampMerge
 
-log = logging.getLogger("ottla.connect")
-
 HASHES: tuple[Callable[[bytes], int], ...] = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE, SAMPLED_PARTITIONS = 1_000, 8
@@ -33,6 +30,16 @@ def _repeated_alone(growths: Sequence[Sequence[int]], begins: Sequence[int]) -> 
         if older and any(begin > end for begin, end in zip_longest(begins, ends, fillvalue=0)):
             return older
     return {}
+
+
+def _shows_growth(keys: Collection[tuple[int, bytes]], count: int) -> bool:
+    """Whether a key is in two partitions, or a default partitioner explains the keys only with fewer partitions."""
+    if len({key for _, key in keys}) < len(keys):
+        return True
+    hashed = [[(number, it(key)) for number, key in keys] for it in HASHES]
+    if any(all(value % count == number for number, value in each) for each in hashed):
+        return False
+    return any(all(any(value % it == n for it in range(count, n, -1)) for n, value in each) for each in hashed)
 
 
 class GrownTopics:
@@ -61,16 +68,35 @@ class GrownTopics:
         That is so if a new or moved sink would write records from before a growth, but not all records since.
         """
         offsets, rules = {n: it.offset for n, it in decisions.items()}, {it.rule for it in decisions.values()}
-        if not topic.growths or rules.isdisjoint({Rule.MOVED, Rule.NEW, Rule.GROUP}) or ordered_count(topic, offsets):
+        if rules.isdisjoint({Rule.MOVED, Rule.NEW, Rule.GROUP}) or ordered_count(topic, offsets):
             return {}
-        starts = [each.start_offset or 0 for each in (await self._client.admin.describe_topic(name)).partitions]
+        logs = (await self._client.admin.describe_topic(name)).partitions
+        starts = [each.start_offset or 0 for each in logs]
         planned = {number: commit.offset or 0 for number, commit in topic.commits.items()} | offsets
         begins = [max(start, planned.get(number, 0)) for number, start in enumerate(starts)]
         if begins == starts and rules == {Rule.MOVED}:  # the operator has asked for all that is left
             return {}
         older = _repeated_alone(topic.growths, begins)
         sample = await self._sample(name, older, len(begins) - 1) if older else ()
-        return {n: some.stop for n, some in older.items()} if any(key not in UNPLACED for _, key in sample) else {}
+        if any(key not in UNPLACED for _, key in sample):
+            return {number: some.stop for number, some in older.items()}
+        ends = topic.growths[0] if topic.growths else [each.end_offset or 0 for each in logs]
+        return await self._unrecorded_floors(name, starts, begins, ends) if any(begins) else {}
+
+    async def _unrecorded_floors(
+        self, name: str, starts: Sequence[int], begins: Sequence[int], ends: Sequence[int]
+    ) -> dict[int, int]:
+        """Return the floors of a growth that only the keys below ``ends`` show. It preceded the last partition."""
+        last = min(len(ends), len(begins)) - 1
+        older = {n: range(begins[n], end) for n, end in enumerate(ends[:last]) if begins[n] < end}
+        if not older:
+            return {}
+        sample = await self._sample(name, {last: range(starts[last], ends[last])} | older, last)
+        keys = [(number, key or b"") for number, key in sample if key not in UNPLACED]
+        if not keys or not (self._positions.first_counts[name] <= last or _shows_growth(keys, last + 1)):
+            return {}
+        firsts = await self._first_offsets_since(name, last, older)
+        return {n: floor for n, some in older.items() if (floor := min(firsts.get(n, some.stop), some.stop)) > some[0]}
 
     async def begin(self, name: str, topic: InputTopic, offsets: Mapping[int, int]) -> None:
         """Start to merge a topic if it needs that. Its newly assigned partitions begin at ``offsets``."""
@@ -84,14 +110,6 @@ class GrownTopics:
         if name in self._unfinished or (
             positions.ordered[name] < count and await self._needs_merge(name, topic, offsets, is_grown=is_grown)
         ):
-            if positions.ordered[name] == 0 and any(offsets.values()) and not topic.growths:  # see ``floors``
-                log.warning(
-                    "%s: it writes only a part of %s, which may have a key in several partitions, as after partitions "
-                    "were added. A row may go back to an older value if its newest record was deleted or is not "
-                    "written again. To correct such rows, send their records again.",
-                    self._sink_name,
-                    name,
-                )
             positions.ordered[name] = 1
             self._unfinished.add(name)
             self._merge.begin(name, owned, count, self._client.cluster.clock.now_ms() if is_grown else None)
@@ -113,19 +131,28 @@ class GrownTopics:
             return bool(keys)
         return not any(all(it(key) % count == n for n, key in keys) for it in HASHES)
 
-    async def _sample(self, topic: str, ranges: Mapping[int, range], last: int) -> set[tuple[int, bytes | None]]:
-        """Return partitions and keys from the start of each range, and before the last partition's first record."""
+    async def _first_offsets_since(self, topic: str, last: int, numbers: Collection[int]) -> dict[int, int]:
+        """Return for these partitions the first offset that is not older than the first record of the ``last`` one."""
         async with self._client.consumer(topic, partitions=[last], max_wait_ms=20) as consumer:
             start = (await consumer.beginning_offsets())[last]
             times_ms = [each.timestamp_ms async for each in consumer.read_to_end({last: start + SAMPLE})]
+        if not times_ms:
+            return {}
+        async with self._client.consumer(topic, partitions=list(numbers), max_wait_ms=20) as consumer:
+            found = await consumer.offsets_for_times(dict.fromkeys(numbers, max(times_ms[0], 0)))
+        return {number: offset for number in numbers if (offset := found[number]) is not None}
+
+    async def _sample(self, topic: str, ranges: Mapping[int, range], last: int) -> set[tuple[int, bytes | None]]:
+        """Return partitions and keys from the start of each range, and before the last partition's first record."""
         ranges = dict(islice((each for each in ranges.items() if each[1]), SAMPLED_PARTITIONS))
+        firsts = await self._first_offsets_since(topic, last, ranges)
         sample, size = set[tuple[int, bytes | None]](), SAMPLE // len(ranges)
         for number, some in ranges.items():
             async with self._client.consumer(topic, partitions=[number], start=some.start, max_wait_ms=20) as consumer:
-                end = (await consumer.offsets_for_times({number: max(times_ms[0], 0)}))[number] if times_ms else None
-                for start in sorted({some.start, max(some.start, (some.stop if end is None else end) - size)}):
+                for start in sorted({some.start, max(some.start, firsts.get(number, some.stop) - size)}):
                     await consumer.seek(topic, number, start)
-                    sample |= {(number, each.key) async for each in consumer.read_to_end({number: start + size})}
+                    end = {number: min(start + size, some.stop)}
+                    sample |= {(number, each.key) async for each in consumer.read_to_end(end)}
         return sample
 
     def has_grown(self) -> bool:

@@ -8,7 +8,7 @@ import pytest
 from ottla.client import ConfigError, murmur2
 from ottla.client.spi.cluster import group_if_any
 from ottla.connect import Sink
-from ottla.connect.tasks.sink import timestamp_merge
+from ottla.connect.tasks.sink import group_cluster, timestamp_merge
 from tests.client.time_limit import limited
 from tests.helpers import polling
 
@@ -72,9 +72,43 @@ async def test_a_new_sink_notices_a_growth_behind_one_busy_key(client, name):
     assert {tuple(versions[-6:]) for versions in sink.versions.values()} == {(1, 2, 3, 4, 5, 6)}
 
 
-@pytest.mark.parametrize("is_keyed", [True, False])
+def forget_growths(monkeypatch):
+    """Let sinks see topics as if they had grown before the upgrade was finalized."""
+    described = group_cluster.InputTopic
+    monkeypatch.setattr(group_cluster, "InputTopic", lambda *fields: described(*fields)._replace(growths=()))
+
+
+@pytest.mark.parametrize("has_grown", [True, False])
 @limited
-async def test_a_rewind_of_one_partition_to_before_a_growth_is_refused(client, servers, name, is_keyed):
+async def test_a_new_sink_of_a_trimmed_topic_stops_only_if_its_keys_show_a_growth(
+    client, servers, name, monkeypatch, has_grown
+):
+    forget_growths(monkeypatch)
+    sink = Versions()
+    await client.admin.create_topic(name, partitions=2 if has_grown else 4)
+    async with client.producer() as producer:
+        for version in range(2):
+            if has_grown and version:
+                await grow(client, name, 4)
+            own = [None if has_grown else int(key) % 4 for key in KEYS]  # a partitioner of the application
+            sends = (producer.send(name, b"%d" % version, key, partition=it) for key, it in zip(KEYS, own, strict=True))
+            await asyncio.gather(*sends)
+    await client.admin.delete_records(name, {2: None})
+    if has_grown:
+        with pytest.raises(ConfigError, match="from before partitions were added") as stop:
+            await drain(client, of(name, sink))
+        await follow(stop.value, servers)
+    await drain(client, of(name, sink))
+    assert {versions[-1] for versions in sink.versions.values() if versions} == {1}
+
+
+@pytest.mark.parametrize(("is_keyed", "is_recorded"), [(True, True), (True, False), (False, True), (False, False)])
+@limited
+async def test_a_rewind_of_one_partition_to_before_a_growth_is_refused(
+    client, servers, name, monkeypatch, is_keyed, is_recorded
+):
+    if not is_recorded:
+        forget_growths(monkeypatch)
     sink, keys = Versions(), KEYS if is_keyed else [None] * len(KEYS)
     sink.versions[None] = []
     await put(client, name, 0, keys)
