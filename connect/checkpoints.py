@@ -52,6 +52,8 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     position: Position | None = None  # the topic's timelines, and the last record that was written
     id_salt: str = ""  # by which the record ids differ from those of other sinks
     timed_from: int = 0  # the ids of earlier records are those of an earlier release, which had no timestamps
+    # The timelines that the destination has beyond ``position`` since a rewind, each with the end of its records there.
+    abandoned: tuple[tuple[str, int], ...] = ()
 
     @classmethod
     def parse(cls, text: str | bytes) -> "Checkpoint":

@@ -49,7 +49,9 @@ def next_checkpoint(facts: Facts, decision: Decision) -> Checkpoint:
     _, own, log, commit, stored = facts
     position, epoch = Position(log.ancestry.path(own.partition)[-PATH_MAX:]), stored.epoch if stored else 0
     if (stored or commit.checkpoint) and _rewinds(facts, decision):
-        return replace(own, offset=decision.offset, epoch=epoch + 1, position=position)
+        abandoned = _abandoned(facts, stored) if stored else ()
+        return replace(own, offset=decision.offset, epoch=epoch + 1, position=position, abandoned=abandoned)
+    own = replace(own, abandoned=stored.abandoned if stored else ())
     before = stored or commit.checkpoint or own
     stays = before.is_adopted and (before.topic_id, before.history) == (own.topic_id, own.history)
     was_released = not before.history or (commit.is_released and log.origin is None)
@@ -59,6 +61,17 @@ def next_checkpoint(facts: Facts, decision: Decision) -> Checkpoint:
     leader_epoch = stored.position.leader_epoch if stored.position.is_in(log.ancestry) else None
     last = replace(stored.position, path=position.path, leader_epoch=leader_epoch)
     return replace(own, offset=stored.offset, position=last)
+
+
+def _abandoned(facts: Facts, stored: Checkpoint) -> tuple[tuple[str, int], ...]:
+    """Return ``Checkpoint.abandoned`` for a sink that is rewound from ``stored``."""
+    ends, end = dict(stored.abandoned), max(stored.offset, stored.partial_end)
+    valid = facts.valid_until(stored) or 0
+    for timeline, first in reversed(stored.position.path if stored.position else ()):
+        if timeline and end > max(first, valid):
+            ends[timeline] = max(end, ends.get(timeline, 0))
+        end = min(end, first)
+    return tuple(ends.items())[-PATH_MAX:]
 
 
 def _intact_until(facts: Facts, checkpoint: Checkpoint | None) -> int:

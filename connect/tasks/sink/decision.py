@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client.spi.origins import ALL, Ancestry, TopicOrigin
+from ottla.client.spi.origins import Ancestry, TopicOrigin
 
 from ...checkpoints import LOST, Checkpoint, Strategy
 
@@ -175,9 +175,9 @@ def _by_ancestry(facts: Facts) -> Decision | None:
     if stored is None:
         return None
     reached, valid = max(stored.offset, stored.partial_end), facts.valid_until(stored)
-    # A restored commit shows what the destination had before it was rewound for another topic or another copy.
+    # A restored commit shows what the destination had before it was rewound for another topic.
     had = commit.offset if commit.written and commit.checkpoint and commit.checkpoint.epoch < stored.epoch else None
-    if reached <= 0 and had is None:
+    if reached <= 0 and had is None and not stored.abandoned:
         return None
     may_be_of_other_sink = own.transforms and not stored.owner and commit.offset is None and valid is not None
     if not stored.topic_id or (may_be_of_other_sink and commit.adopt != own.topic_id):
@@ -187,11 +187,10 @@ def _by_ancestry(facts: Facts) -> Decision | None:
         has_come_back = any(each.kind in ("restore", "undelete", "copy") for each in log.ancestry.timelines)
         rule = Rule.RECREATED if traits.follows_recreated_topics and not has_come_back else Rule.OTHER_TOPIC
         return Decision(rule, _without_checkpoint(facts).offset if had is None else had, reached)
-    is_restored = (
-        had is not None and facts.valid_until(commit.checkpoint) not in (None, ALL) and stored.drill_fork is None
-    )
-    if is_restored and (commit.written or 0) > reached:
-        return Decision(Rule.FORKED, min(stored.kept, valid), commit.written or 0)
+    # After the restore of an older backup, a newer one may bring back records that the sink has gone back behind.
+    returned = (min(end, log.ancestry.valid_until([(it, 0)], own.partition) or 0) for it, end in stored.abandoned)
+    if (end := max(returned, default=0)) > valid and stored.drill_fork is None:
+        reached = max(reached, end)
     if reached <= valid:
         return None
     if stored.drill_fork is None:

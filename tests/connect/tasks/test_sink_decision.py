@@ -62,7 +62,8 @@ CASES = [
     (Rule.FORKED, 30, facts(at(50, FIRST, ("sibling/1", 30)), **copied(60))),
     (Rule.CHECKPOINT, 30, facts(at(30, FIRST, ("sibling/1", 30)), **copied(60))),
     (Rule.FORKED, 40, facts(at(50, topic_id="first"), **copied(40, 70, 90))),
-    (Rule.FORKED, 30, facts(at(30, FIRST, ("sibling/1", 30), epoch=1), committed(50, 50, FIRST), **copied(60))),
+    (Rule.FORKED, 30, facts(at(30, FIRST, ("sibling/1", 30), epoch=1, abandoned=(("first", 50),)), **copied(60))),
+    (Rule.CHECKPOINT, 30, facts(at(30, FIRST, ("sibling/1", 30), epoch=1, abandoned=(("first", 50),)), **copied(30))),
     (Rule.CHECKPOINT, 30, facts(at(30, ("id", 0), epoch=1), committed(50, 50, ("id", 0)))),  # nothing was restored
     (Rule.DRILL, 70, facts(at(45, ("id", 0), ("b/1", 40), epoch=1, drill_fork=40), committed(70, 70, ("id", 0)))),
     (Rule.RECREATED, 10, facts(at(50, ("old", 0)), traits=FOLLOWS, **copied(60, kind="switch"))),
@@ -146,6 +147,18 @@ def test_an_accepted_stop_continues_once_and_skips_no_more_than_it_said(given):
         assert new.epoch - given.stored.epoch == (stop.rule is not Rule.DELETED), "repeated offsets get other names"
     again = decide(given._replace(commit=committed(stop.offset, new.offset), stored=new))
     assert (again.rule, again.offset) == (Rule.CHECKPOINT, stop.offset)
+
+
+@pytest.mark.parametrize("older", [0, 30])
+def test_a_newer_backup_after_an_older_one_stops_a_sink_once(older):
+    given = facts(at(70, FIRST), start=0, **copied(older))
+    rewound = next_checkpoint(given, decide(given))
+    given = given._replace(stored=rewound)
+    restarted = next_checkpoint(given, decide(given))
+    newer = copied(60) | {"own": at(0, topic_id="second", history="1")}
+    given = facts(restarted, start=0, **newer)
+    assert (stop := decide(given)) == Decision(Rule.FORKED, older, 60)
+    assert decide(given._replace(stored=next_checkpoint(given, stop))).rule is Rule.CHECKPOINT
 
 
 def test_the_stops_of_the_last_release_are_read():
