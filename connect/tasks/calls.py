@@ -28,8 +28,8 @@ def _end_if_cancelled() -> None:
         raise asyncio.CancelledError
 
 
-async def _finished(working: "asyncio.Future[Any]") -> Any:
-    """Await a thread's result. Cancellation waits too, so that the connector is not closed while the thread runs."""
+async def uninterrupted(working: "asyncio.Future[Any]") -> Any:
+    """Await a result. Cancellation waits too, so that, for example, no connector is closed while its thread runs."""
     try:
         return await asyncio.shield(working)
     except asyncio.CancelledError:
@@ -43,7 +43,7 @@ async def call(method: Callable[..., Any], *arguments: Any) -> Any:
     if inspect.iscoroutinefunction(method):
         result = method(*arguments)
     else:
-        result = await _finished(asyncio.ensure_future(asyncio.to_thread(method, *arguments)))
+        result = await uninterrupted(asyncio.ensure_future(asyncio.to_thread(method, *arguments)))
     if inspect.isawaitable(result):  # also from a plain method, such as a decorator's wrapper
         result = await result
         while inspect.iscoroutine(result):

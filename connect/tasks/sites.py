@@ -70,6 +70,10 @@ class TaskSite:
         """Raise ClusterReplaced if the cluster's successor refuses this client."""
         self._cluster.succession.check_successor()
 
+    async def until_switched(self) -> None:
+        """Wait until a switch that is under way has moved the client, or is cancelled."""
+        await self._cluster.succession.until_switched()
+
     async def refresh(self) -> None:
         """Fetch the metadata, and ``check`` it."""
         await self._cluster.refresh_brokers()

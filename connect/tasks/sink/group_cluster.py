@@ -1,5 +1,6 @@
 """The cluster as a member of a sink's group sees it: the ``SinkCluster`` of a running task."""
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -12,6 +13,7 @@ from ottla.client.spi.cluster import (
     fetch_group_commits,
     fetch_topic_commits,
     leader_epoch_before,
+    set_commits,
     topic_id_of,
 )
 from ottla.client.spi.origins import Ancestry, Position, check_is_final, describe_origin, epoch_ends, fetch_ancestry
@@ -30,6 +32,8 @@ from .positions import InputTopic
 log = logging.getLogger("ottla.connect")
 
 PASSED = "the sink could not write it, but wrote later records, and was interrupted before it stored the cause"
+SWITCH_S = 70.0
+"""A switch ends or is cancelled within this time."""
 
 
 class GroupCluster:
@@ -47,6 +51,7 @@ class GroupCluster:
         self._write_dead_letters = write_dead_letters
         self._remembered: list[Checkpoint] | None = None  # read at most once for each assignment
         self._ancestries: dict[str, Ancestry] = {}
+        self._uncommitted: dict[TopicPartitionKey, tuple[int, str]] = {}  # the commits that were tried, and not stored
         self.at = TaskSite(client)
 
     async def topics(self, keys: Collection[TopicPartitionKey]) -> dict[str, InputTopic]:
@@ -113,12 +118,40 @@ class GroupCluster:
         return (await self._client.admin.describe_topic(key[0])).partitions[key[1]].end_offset or 0
 
     async def commit(self, commits: Mapping[TopicPartitionKey, tuple[int, str]]) -> None:
+        self._uncommitted |= commits
         self.at.check()
         assignment = self._consumer.assignment
         owned: dict[TopicPartitionKey, tuple[int, str]] = {key: it for key, it in commits.items() if key in assignment}
         for key in owned:
             self._topic_id(key)
         await commit_with_metadata(self._consumer, owned)
+        self.at.check()  # the consumer leaves out the partitions that it loses during a commit
+        for key in owned.keys() & self._consumer.assignment:
+            self._uncommitted.pop(key, None)
+
+    async def commit_at_new_primary(self) -> None:
+        """Store the commits that came too late for a switch or a failover. The task must have left its group.
+
+        A write may take longer than the old primary drains. Without its commit, the next task would repeat it.
+        """
+        if not self._uncommitted or not (self.at.has_changed or self.at.site.switch):
+            return
+        try:
+            async with asyncio.timeout(SWITCH_S):
+                await self.at.until_switched()
+                if commits := {key: it for key, it in self._uncommitted.items() if await self._advances(key, *it)}:
+                    await set_commits(self._client.cluster, f"connect-{self._name}", commits)
+        except (OttlaError, TimeoutError) as error:
+            log.warning("%s cannot commit its last batch at the new primary: %r", self._name, error)
+
+    async def _advances(self, key: TopicPartitionKey, offset: int, metadata: str) -> bool:
+        """Whether the topic has the records before a commit, and the group is behind it without having been moved."""
+        cluster, checkpoint = self._client.cluster, Commit.of(offset, metadata).checkpoint
+        stored = await self.commit_of(self._name, key)
+        if checkpoint is None or checkpoint.position is None or stored.checkpoint is None or stored.move or stored.stop:
+            return False
+        ancestry = await fetch_ancestry(cluster, (await cluster.current_topic(key[0])).topic_id or "")
+        return (stored.offset or 0) < offset <= (ancestry.valid_until(checkpoint.position.path, key[1]) or 0)
 
     async def check_is_final(self, topic: str) -> None:
         await check_is_final(self._client.cluster, topic)

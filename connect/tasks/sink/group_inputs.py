@@ -34,6 +34,7 @@ from ...connector import Sink
 from ...errors import CheckpointConflict
 from ...model import Bad, Batch, Columns, blaming
 from ...typed_sink import decoded
+from ..calls import uninterrupted
 from ..dead_letters import write_dead_letters
 from ..progress import TaskProgress
 from ..source.offset_store import OFFSETS
@@ -141,6 +142,15 @@ class SinkGroupInputs(SinkInputs):
         self._gated: set[str] = set()  # the topics of which only the partition with a refused record is read
         self._cascades = MySqlCascades(client) if sink.checks_cascades() else None
         self._calling_sink = asyncio.Lock()  # an assignment may come during ``maintain``
+
+    @asynccontextmanager
+    async def joined(self) -> AsyncIterator[None]:
+        """Be a member of the group."""
+        try:
+            async with self.consumer:
+                yield
+        finally:  # the change of the primary also cancels the task
+            await uninterrupted(asyncio.create_task(self._cluster.commit_at_new_primary()))
 
     def _claimed(self) -> set[str]:
         return self._grown.claimed()
@@ -363,7 +373,7 @@ async def group_inputs(
     progress = progress or TaskProgress(name)
     present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
     inputs = SinkGroupInputs(client, name, present, subscription, sink, progress, offsets, transforms)
-    async with _rejoining_after_deletion(client, name, present), inputs.consumer:
+    async with _rejoining_after_deletion(client, name, present), inputs.joined():
         watching = asyncio.create_task(inputs.watch())
         try:
             yield inputs

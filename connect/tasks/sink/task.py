@@ -39,6 +39,7 @@ from ...model import Bad, Batch, DestinationError, Origin, Record
 from ...typed_sink import BadRecords, TypedSink
 from ..calls import call
 from ..progress import BaseTask, TaskProgress
+from ..sites import SiteChanged
 from ..transforms import UNCHANGED, Transform
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .held_topics import HeldTopics
@@ -163,7 +164,8 @@ class SinkTask(BaseTask):
             except asyncio.CancelledError:
                 self._is_stopping = True
                 await asyncio.wait([writing])
-                if not writing.cancelled() and (error := writing.exception()) is not None:
+                error = None if writing.cancelled() else writing.exception()
+                if error is not None and not isinstance(error, SiteChanged):  # then it is committed at the new primary
                     log.warning("The last batch is not committed, and will be delivered again: %s", error)
                 raise
             if is_last and not (self.progress.held or self._sink.waiting_for()):

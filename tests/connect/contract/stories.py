@@ -187,6 +187,7 @@ class Story(AsyncExitStack):
         self.rng, self.numbers = Random(seed), itertools.count(1)
         self.cells, self.steps, self.failures = [], [], []
         self.is_routed = False
+        self._backups = []  # each with the log and the topics that it has
         self._pair = ()  # the source and the destination of the mirror for switches and failovers
         self._printing = asyncio.Lock()
 
@@ -289,16 +290,20 @@ class Story(AsyncExitStack):
     # --- clusters -----------------------------------------------------------------------------------------------------
 
     async def backup(self):
-        self._backup = DirectoryLocation(self.directory / f"backup{len(self.steps)}")
-        self._backed_up = dict(self.site.log), await self.site.topics()
-        await make_backup(self.site.client, self._backup, BackupSelection())
+        location = DirectoryLocation(self.directory / f"backup{len(self.steps)}")
+        self._backups.append((location, dict(self.site.log), await self.site.topics()))
+        await make_backup(self.site.client, location, BackupSelection())
+
+    async def other_backup(self):
+        """The next restores use the other one of the last two backups."""
+        self._backups[-2:] = reversed(self._backups[-2:])
 
     async def restore_topic(self):
         await self.stop()
-        log, topics = self._backed_up
+        location, log, topics = self._backups[-1]
         if chosen := [topic for topic in self.topics if topic in topics]:
             await self.delete(chosen)
-            await restore(self.site.client, self._backup, RestoreSelection(pattern="|".join(chosen)))
+            await restore(self.site.client, location, RestoreSelection(pattern="|".join(chosen)))
             self.site.log |= {v: entry for v, entry in log.items() if entry.topic in chosen}
 
     async def snapshot(self):
@@ -326,8 +331,9 @@ class Story(AsyncExitStack):
 
     async def restore_cluster(self):
         await self.new_cluster()
-        await restore(self.site.client, self._backup, RestoreSelection())
-        self.site.log = dict(self._backed_up[0])
+        location, log, _ = self._backups[-1]
+        await restore(self.site.client, location, RestoreSelection())
+        self.site.log = dict(log)
 
     async def mirror(self):
         """Copy the cluster into a new standby. The mirror then ends, so later records are lost in a promotion."""
@@ -401,6 +407,18 @@ class Story(AsyncExitStack):
         async with self._paired():
             await sites.switch(self.standby.client, None, yes=True)
         self.site, self.standby = self.standby, self.site
+
+    async def switch_in_write(self):
+        """Each connector begins a write before a switch, and finishes it afterwards."""
+
+        async def pause(cell):
+            await cell.stop()
+            await until(cell.launch(Fault(signal.SIGSTOP, self.method, 0)).is_paused, interval_s=0.05)
+
+        await self.each(pause)
+        await self.switch()
+        for cell in self.cells:
+            cell.workers[0].resume()
 
     async def fail_over(self):
         await sites.failover(self.standby.client, None, force=True, yes=True)

@@ -47,6 +47,11 @@ FOUND_IN_SINKS = {
     "moved_back_after_growth": ("sqlite", "send run grow update run move_back run move_back run move_back run"),
     "switched_after_restore": ("by_id", "send run send backup run restore_cluster switch send run"),
     "restored_twice": ("by_id", "send run send backup run restore_cluster backup restore_cluster send run"),
+    "newer_backup_after_older": (
+        "by_checkpoint sqlite files parquet objects",
+        "send run backup send backup run send run other_backup restore_cluster run other_backup restore_cluster run",
+    ),
+    "switched_in_write": ("by_group by_checkpoint", "send run mirror_pair send switch_in_write run"),
     "expired_between_switches": ("by_checkpoint", "send run expire switch switch switch send run"),
 }
 """Longer histories in which sinks have been wrong."""
@@ -89,7 +94,8 @@ def directed_cases():
         story, _, events = SIDES[side]
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
     for name, (kinds, history) in FOUND_IN_SINKS.items():
-        yield case(kinds.split(), SinkStory, history, id=f"sinks-found-{name}", nightly=name != "renamed_after_growth")
+        is_quick = name in ("renamed_after_growth", "switched_in_write")
+        yield case(kinds.split(), SinkStory, history, id=f"sinks-found-{name}", nightly=not is_quick)
     for name, (kinds, history) in FOUND_IN_SOURCES.items():
         yield case(kinds.split(), SourceStory, history, id=f"sources-found-{name}", nightly=True)
     for side, (story, rows, events) in SIDES.items():
