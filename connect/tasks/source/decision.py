@@ -52,6 +52,7 @@ class Rule(NamedTuple):
 
 RULES = (
     Rule(Change.NONE, None, None, Action.RESUME),
+    Rule(Change.OTHER_TOPIC, "reread", None, Action.CONFIRM),
     Rule(Change.OTHER_TOPIC, None, None, Action.WARN),
     Rule(Change.DELETED, "snapshot", None, Action.RECOPY),
     Rule(Change.DELETED, "reread", would_repeat=False, action=Action.REREAD),

@@ -82,6 +82,8 @@ class OutputTopics:
         """Return the units that read again what these topics lack. Raises PositionStop."""
         if unconfirmed := {topic: cause for topic, (action, cause) in lost.items() if action is Action.CONFIRM}:
             effect = "The source can continue at its position, so that lost records stay lost, and later ones repeat."
+            if all(self._outputs[topic].setting != self._setting for topic in unconfirmed):
+                effect = "The source can continue at its position, so that the new topic lacks the earlier records."
             forgotten = [(annotation_unit((Output, topic)), None) for topic in unconfirmed]
             advice = f"{RESET.format(self._name)}." if self._recovery == "reread" else ""
             raise PositionStop("; ".join(unconfirmed.values()) + ".", effect, forgotten, advice)
@@ -249,7 +251,7 @@ class OutputTopics:
         earlier = sorted(name for name, it in self._outputs.items() if not (it.units and writers) or it.units & writers)
         if any(self._outputs[name].routing == self._routing for name in earlier):  # it routes by content or time
             log.info("%s writes to the new topic %s.", self._name, min(topics))
-        elif earlier and decide(Change.OTHER_TOPIC, self._recovery) is Action.WARN:
+        elif earlier:
             self._warn(f"it writes to {min(topics)} now, and the earlier records went to {', '.join(earlier):.500}")
 
     def _extended(self, topic: str, state: TopicState, ends: tuple[int, ...], keys: Collection[bytes]) -> Output:

@@ -59,6 +59,7 @@ UNDETECTABLE = (
 STOPS = (
     ({"restore_topic"}, ALL - {"postgres"}),
     ({"restore_newer_topic"}, ALL),
+    ({"other_topic"}, {kind for kind, row in SOURCES.items() if row.system.keeps_rows} - {"postgres", "kafka"}),
     (NEW_ORIGIN, {"postgres", "kafka"}),
     ({"replace_origin"}, {"redis", "files"}),  # the former origin may have had unread rows
     ({"delete_topic"}, {kind for kind, row in SOURCES.items() if not row.system.keeps_rows}),

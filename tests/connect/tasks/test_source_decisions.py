@@ -76,7 +76,8 @@ class Story(Source):
 
 ROWS = [
     (Story.promoted, "reread", "resumes"),
-    (Story.other_topic, "reread", "warns"),
+    (Story.other_topic, "reread", "waits"),
+    (Story.other_topic, "none", "warns"),
     (Story.deleted, "snapshot", "copies"),
     (Story.deleted, "reread", "rereads"),
     (Story.deleted, "none", "waits"),
