@@ -275,9 +275,11 @@ class CaptureTopics:
         if not self._may_share and (other := next((claim for claim in claims if _differs(table, claim)), None)):
             log.warning("%s: %s", self._name, _conflict(table, other))
             table = replace(table, compaction_risk=SHARED)
-        if before is not None and before.key != table.key and table.header.dialect != "postgresql":
-            message = "%s: %s has another key, so %s has its earlier rows under their old keys too. Use a new topic."
-            log.warning(message, self._name, table.name, table.topic)
+        if before is not None and table.key and before.key != table.key and table.header.dialect != "postgresql":
+            raise ConfigError(
+                f"{table.name} has another key, so {table.topic} would have its rows under their old keys too.",
+                hint="Delete the topic, or give the source another one.",
+            )
         if before != table:
             await registry.put(table)
         return table

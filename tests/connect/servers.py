@@ -75,12 +75,12 @@ def redis_cluster() -> Iterator[list[str]]:
 
 
 @contextmanager
-def mosquitto() -> Iterator[str]:
-    """Yield the URL of a new MQTT broker."""
+def mosquitto(more: str = "") -> Iterator[str]:
+    """Yield the URL of a new MQTT broker, with ``more`` lines of settings."""
     command, port = program("mosquitto"), free_ports(1)[0]
     with tempfile.TemporaryDirectory(prefix="ottla-mosquitto-") as directory:
         settings = Path(directory) / "settings"
-        settings.write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n")
+        settings.write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n{more}\n")
         with running([command, "-c", str(settings)], port, Path(directory)):
             yield f"mqtt://127.0.0.1:{port}"
 

@@ -126,7 +126,7 @@ class FileSink(Sink):
                 self._complete.setdefault(name, [0, 0, NO_OFFSET])[0] = size
                 has_changed = True
             elif size > self._complete[name][0]:
-                log.warning("%s is cut back to %d bytes, its last complete write.", path, self._complete[name][0])
+                log.info("%s is cut back to %d bytes, its last complete write.", path, self._complete[name][0])
                 os.truncate(path, self._complete[name][0])
         return has_changed
 

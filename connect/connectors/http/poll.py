@@ -101,7 +101,7 @@ class HttpPollSource(Source):
         self._headers = request_headers(self.authorization, self.headers)
         self._origin = exact_url(self.url)
         self._secret_query = [pair for pair in self._origin.raw_query_string.split("&") if _has_secret(pair)]
-        self._warned: set[str] = set()
+        self._logged: set[str] = set()
         self._session = plain_session()
         self._due_s = 0.0  # the time of the next request
 
@@ -146,7 +146,7 @@ class HttpPollSource(Source):
             if page.following is None or page.following in visited:
                 last = {"page": at, "seen": _digests(page.items)}
                 if page.following not in (None, at):
-                    self._warn("a page leads back to an earlier one, so it counts as the last one")
+                    self._log_once("a page leads back to an earlier one, so it counts as the last one")
                     last["back"] = page.following or ""
                 if new or last.get("back", back) != back:
                     yield self._records(page, new, last) if new else Position(last)
@@ -221,10 +221,12 @@ class HttpPollSource(Source):
         if found is None and is_missing(document, self.items):
             if (other := _first_list_path(document)) is not None:
                 raise RuntimeError(f"items is {self.items!r}, which the response lacks. It has a list at {other!r}.")
-            self._warn(f"the response lacks {self.items!r}, the setting items, and counts as empty")
+            self._log_once(f"the response lacks {self.items!r}, the setting items, and counts as empty")
         is_paged = self.cursor or self.next_url or self.link_header
         if is_paged and not self.items and (path := _first_list_path(document)):
-            self._warn(f"each page is one record. For a record of each item in its list, set items = {path!r}")
+            self._log_once(
+                f"each page is one record. For a record of each item in its list, set items = {path!r}", logging.INFO
+            )
         return found if isinstance(found, list) else [] if found is None else [found]
 
     def _following(self, response: ClientResponse, document: Any) -> str | None:
@@ -237,7 +239,7 @@ class HttpPollSource(Source):
         elif not path or find(document, path) is False:
             return None
         elif (text := text_at(document, path)) is None and is_missing(document, path) and find(document, self.items):
-            self._warn(f"a response lacks {path!r}, so it counts as the last page")
+            self._log_once(f"a response lacks {path!r}, so it counts as the last page")
         if not text or self.cursor:
             return text or None
         if self.next_url and not isinstance(find(document, path), str):
@@ -251,13 +253,13 @@ class HttpPollSource(Source):
         records = [Record(self.topic, item, text_at(item, self.key) if self.key else None) for item in items]
         records[-1].position = position
         if self.key and any(record.key is None and record.value is not None for record in records):
-            self._warn(f"an item lacks {self.key!r}, so its record has no key")
+            self._log_once(f"an item lacks {self.key!r}, so its record has no key")
         return [_checked(record, is_valid=page.is_valid) for record in records]
 
-    def _warn(self, text: str) -> None:
-        if text not in self._warned:
-            self._warned.add(text)
-            log.warning("%s: %s.", self.connector_name, text)
+    def _log_once(self, text: str, level: int = logging.WARNING) -> None:
+        if text not in self._logged:
+            self._logged.add(text)
+            log.log(level, "%s: %s.", self.connector_name, text)
 
 
 def _checked(record: Record, *, is_valid: bool) -> Record | Bad:

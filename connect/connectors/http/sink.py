@@ -1,7 +1,6 @@
 """The sink for HTTP: a request for each record."""
 
 import asyncio
-import logging
 import re
 import time
 from collections import defaultdict
@@ -30,8 +29,6 @@ from .session import (
     request_headers,
     retry_after_s,
 )
-
-log = logging.getLogger("ottla.connect")
 
 MISCONFIGURED = frozenset({401, 402, 403, 405, 407, 415, 421, 426, 501, 505, 511})
 """Statuses that concern the settings or the account, not the record."""
@@ -80,8 +77,9 @@ class HttpSink(Sink):
         check_url(self.url)
         if "{key}" in urlsplit(self.url).fragment:
             raise ConfigError("url has {key} after #, which is not sent.", hint="Write %23 for a # in the path.")
-        for part in re.findall(r"\{(?!key\}|topic\})\w+\}", self.url):
-            log.warning("%s: url has %s, but only {topic} and {key} are replaced.", self.connector_name, part)
+        if part := re.search(r"\{(?!key\}|topic\})\w+\}", self.url):
+            hint = "Only {topic} and {key} are replaced. Write %7B and %7D for braces that are part of the URL."
+            raise ConfigError(f"url has the unknown placeholder {part[0]}.", hint=hint)
         self._headers = {"content-type": self.content_type} | request_headers(self.authorization, self.headers)
         if "idempotency-key" in self._headers:
             raise ConfigError("the header Idempotency-Key is set already.")

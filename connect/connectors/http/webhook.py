@@ -101,7 +101,7 @@ class HttpSource(Source):
         self._pending_bytes = 0
         self._record_bytes_max = MAX_MESSAGE_BYTES
         self._stored_headers = {*HEADERS, *(name.lower() for name in self.headers)} - {"content-encoding"}
-        self._has_warned = False
+        self._has_logged_query = False
         application = web.Application(client_max_size=BYTES_MAX)
         application.router.add_post(self.path, self._handle_request)
         # aiohttp would decompress a truncated body without an error.
@@ -167,9 +167,9 @@ class HttpSource(Source):
         )
 
     def _query_of(self, request: web.Request) -> Headers:
-        if not self._has_warned and not self.query and request.query_string:
-            self._has_warned = True
-            log.warning(
+        if not self._has_logged_query and not self.query and request.query_string:
+            self._has_logged_query = True
+            log.info(
                 "%s: the query of a request is not stored. The setting query names parameters to store.",
                 self.connector_name,
             )

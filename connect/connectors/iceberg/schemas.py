@@ -289,6 +289,28 @@ def conformed(rows: pa.Table, schema: pa.Schema) -> pa.Table:
     return pa.table(columns, schema=schema)
 
 
+def check_microseconds(rows: pa.Table) -> None:
+    """Raise ConfigError if ``conformed`` would cut the nanoseconds off a time."""
+    for name, column in zip(rows.column_names, rows.columns, strict=True):
+        if "[ns" in str(column.type) and any(map(_has_nanoseconds, column.chunks)):
+            raise ConfigError(
+                f"{name!r:.200} has nanoseconds, and Iceberg keeps only microseconds.",
+                hint='To cut them, set errors.tolerance = "all". To keep them, write to a new table in which the '
+                'setting columns gives it the type "string".',
+            )
+
+
+def _has_nanoseconds(array: Any) -> bool:
+    if pa.types.is_struct(array.type):
+        return any(map(_has_nanoseconds, array.flatten()))
+    if pa.types.is_nested(array.type):
+        return _has_nanoseconds(array.values)
+    if not (pa.types.is_timestamp(array.type) or pa.types.is_time64(array.type)) or array.type.unit != "ns":
+        return False
+    values = array.cast(pa.int64())
+    return bool(pc.not_equal(pc.multiply(pc.divide(values, 1000), 1000), values).true_count)
+
+
 def _cast(array: pa.Array, kind: pa.DataType) -> pa.Array:
     if array.type == kind:
         return array

@@ -59,7 +59,15 @@ from .copies import BRANCH, TableCopy, being_written, published
 from .data_files import FILE_PROPERTIES, DataFiles
 from .idle_tables import IdleTables
 from .migrations import needs_no_records, without_outgoing
-from .schemas import SchemaPlan, conformed, partition_spec, plan_schema, spark_problems, unapplied_terms
+from .schemas import (
+    SchemaPlan,
+    check_microseconds,
+    conformed,
+    partition_spec,
+    plan_schema,
+    spark_problems,
+    unapplied_terms,
+)
 from .settings import IcebergSettings, table_identifier
 from .state import (
     CATALOG,
@@ -426,6 +434,8 @@ class IcebergWriter(TypedSink):
 
     def _commit(self, table: Table | None, converted: TopicRows) -> tuple[Table, SchemaPlan]:
         topic, for_spark = converted.position.topic, self._settings.spark_compatible
+        if self.errors_tolerance != "all":
+            check_microseconds(converted.rows)
         plan, upsert = _planned(table, converted, for_spark=for_spark)
         if table is None:
             table = self._create(converted.position, plan)
@@ -635,6 +645,3 @@ def _column_warnings(converted: TopicRows, plan: SchemaPlan) -> Iterator[str]:
     for name in plan.state.outgoing:
         successor = plan.state.names[name]
         yield f"{name!r} keeps its type until the source has copied all rows again. {successor!r} has the new values."
-    for column in converted.rows.schema:
-        if "timestamp[ns" in str(column.type) or "time64[ns" in str(column.type):
-            yield f"{column.name!r:.200} has nanoseconds, which are cut to Iceberg's microseconds."

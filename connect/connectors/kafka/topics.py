@@ -159,7 +159,7 @@ async def create_topic(client: Client, name: str, partitions: int, original: dic
             log.warning("%s is created without %s=%s: %s", name, unknown, config.pop(unknown), error)
         else:
             if later:
-                log.warning("%s is created without %s, so that records keep their timestamps", name, assignments(later))
+                log.info("%s is created without %s, so that records keep their timestamps", name, assignments(later))
             return
 
 

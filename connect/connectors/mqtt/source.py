@@ -62,7 +62,7 @@ class MqttSource(Source):
     client: str = "ottla"
     """The client id, for which the broker keeps messages. If it is not set, a new source adds its own name."""
     skip_deleted: bool = False
-    """Whether to continue if the broker has lost the session, and with it the messages that were waiting."""
+    """Whether to continue if the broker has lost the session with its waiting messages, or grants only QoS 0."""
 
     gap_recovery, origin_settings = "none", ()
     _is_drill = False
@@ -201,8 +201,10 @@ class MqttSource(Source):
             if reason.is_failure:
                 self._enqueue(ConfigError(f"the MQTT broker refuses the filter {name}: {reason}."))
                 return
-            if reason.value == 0:
-                log.warning("%s gets %s with QoS 0, so messages may be lost.", self.connector_name, name)
+            if reason.value == 0 and not self.skip_deleted:
+                problem = f"the MQTT broker grants {name} only with QoS 0, so messages may be lost."
+                self._enqueue(ConfigError(problem, hint="Let the broker grant QoS 1, or set skip_deleted = true."))
+                return
         self._enqueue(None)
 
     def _received(self, message: MQTTMessage) -> None:

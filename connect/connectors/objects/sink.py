@@ -2,7 +2,6 @@
 
 import base64
 import gzip
-import logging
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal
@@ -34,9 +33,6 @@ from ..parquet.options import (
 )
 from ..rows import line_of
 from .folder import ObjectFolder
-
-log = logging.getLogger("ottla.connect")
-
 
 # --- connecting to an object store ------------------------------------------------------------------------------------
 
@@ -125,28 +121,27 @@ class ObjectSink(Sink):
             return self
         from ..parquet.sink import ParquetSink
 
-        def open_folder(connector_name: str) -> ObjectFolder:
-            self._connect(connector_name)
+        def open_folder(_connector_name: str) -> ObjectFolder:
+            self._connect()
             return ObjectFolder(self._bucket, self._name_bytes_max)
 
         name = NAME if self.name == ObjectSink.name else self.name
         return ParquetSink(ParquetOptions.of(self)._replace(name=name), open_folder)
 
-    def _connect(self, connector_name: str) -> None:
+    def _connect(self) -> None:
+        if "?" in self.url or "#" in self.url:
+            raise ConfigError("url has ? or #, where it would end.", hint="In a folder's name, write %3F or %23.")
         self._bucket = connected(
             self.url, self.credentials, self.endpoint, self.region, is_cloud_login=self.cloud_login
         )
         folder = getattr(self._bucket.client(), "prefix", None)
-        if "?" in self.url or "#" in self.url:
-            text = "%s: url is ignored from ? or # on, so the folder is %r. In a folder's name, write %%3F or %%23."
-            log.warning(text, connector_name, str(folder or ""))
         self._name_bytes_max = NAME_BYTES_MAX - (len(f"{folder}/".encode()) if folder else 0)
 
     async def open(self) -> None:
         for part in ("{partition}", "{offset}", "{topic}"):
             if part not in self.name:
                 raise ConfigError(f"name needs {part}, so that no two objects have the same one.")
-        self._connect(self.connector_name)
+        self._connect()
         if len(self._name("t", 0, 0, 0).encode()) > self._name_bytes_max:
             raise ConfigError(f"name and the folder in url make names of more than {NAME_BYTES_MAX} bytes.")
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, self.megabytes * 1_000_000

@@ -15,7 +15,7 @@ from ottla.client.spi.schemas import Form
 
 from ...checkpoints import Strategy
 from ...connector import Sink
-from ...model import Bad, Batch, DestinationError, Record
+from ...model import Bad, Batch, DestinationError, Record, blaming
 from ...secrets import Secret
 from ...typed_sink import BadRecords
 from ..envelopes import unwrapped, whole_rows
@@ -84,7 +84,7 @@ class SearchSink(Sink):
         check_url(self.url)
         self._base = str(URL(self.url).with_user(None)).rstrip("/")
         self._session: ClientSession = session(self.authorization, URL(self.url))
-        self._write_indexes: dict[str, str] = {}  # by alias, as last seen
+        self._write_indexes: dict[str, tuple[str, str | None]] = {}  # by alias, as last checked
 
     async def close(self) -> None:
         if hasattr(self, "_session"):
@@ -147,6 +147,7 @@ class SearchSink(Sink):
         conflicts = []
         targets = {topic: self._target(topic) for topic in {record.topic for record in records}}
         written: dict[str, str] = {}
+        changed: dict[str, str] = {}  # the targets with deletions or changes of rows, and their topics
         for record, item in zip(records, done["items"], strict=True):
             (result,) = item.values()
             if result["status"] != CONFLICT:
@@ -155,22 +156,33 @@ class SearchSink(Sink):
                     refused.append(refusal)
                 elif record.key is not None:
                     written[target] = result.get("_index", target)
+                    if record.value is None or self.replaces_row(record):
+                        changed[target] = record.topic
             elif current := VERSION.search(str(result.get("error"))):
                 conflicts.append((record, int(current[1])))
             else:
                 refused.append(Bad(record, f"the index reports a conflict: {result.get('error')}"))
         for target, index in written.items():
-            if index not in (target, self._write_indexes.get(target)):
-                await self._check_alias(target, index)
+            if index != target:
+                await self._check_alias(target, index, changed.get(target))
         return conflicts
 
-    async def _check_alias(self, alias: str, index: str) -> None:
-        """Warn if an alias may have several indexes, because updates and deletes reach only its write index."""
+    async def _check_alias(self, alias: str, index: str, changed_topic: str | None) -> None:
+        """Hold a topic of changes if its alias has several indexes, because they reach only its write index."""
+        if self._write_indexes.get(alias) == (index, changed_topic):
+            return
         url = f"{self._base}/{quote(alias, safe='')}/_alias"
         async with self._session.get(url, timeout=ClientTimeout(60), allow_redirects=False) as response:
-            if response.status != 200 or len(msgspec.json.decode(await response.read())) > 1:
-                log.warning(ROLLED, self.connector_name, index, alias)
-        self._write_indexes[alias] = index
+            count = len(msgspec.json.decode(await response.read())) if response.status == 200 else None
+        if changed_topic and count and count > 1:
+            with blaming(changed_topic, DestinationError):
+                raise DestinationError(
+                    f"the alias {alias} has several indexes, and updates and deletions reach only {index}. "
+                    "Reindex the others into it, and remove them from the alias."
+                )
+        if count != 1:
+            log.warning(ROLLED, self.connector_name, index, alias)
+        self._write_indexes[alias] = index, changed_topic
 
     def _target(self, topic: str) -> str:
         return self.index.replace("{topic}", topic).lower()

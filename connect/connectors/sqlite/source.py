@@ -226,7 +226,10 @@ class NewRows:
         if value is None:
             self._anchors, self._count = [], 0
         if counts and self._value("count(*)", f"{self._cursor_sql} IS NULL"):
-            self._warn(f"rows of {self._table} in which {self._cursor_sql} is NULL are not read")
+            raise ConfigError(
+                f"{self._table} has rows in which {self._cursor_sql} is NULL, which would never be read.",
+                hint="Give them a value, and let a default or a trigger set it in new rows.",
+            )
         return value, seen
 
     def _valid_value(self, position: Any, counts: bool) -> tuple[Any, set[str]]:

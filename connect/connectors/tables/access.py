@@ -3,7 +3,7 @@
 import logging
 import time
 
-from .destination import Database, DestinationTable, TableName, folded
+from .destination import Database, DestinationTable, TableError, TableName, folded
 from .sink import TableSink
 from .state import Fact, Facts, StoredOffsets
 
@@ -29,9 +29,10 @@ class TableAccess:
     async def describe(self, name: TableName) -> DestinationTable | None:
         table = await self.database.describe(name)
         if table is not None and table.is_unlogged:
-            self.warn(
-                f"{name} or a partition of it is UNLOGGED. A crash of PostgreSQL empties it, and the sink does not "
-                "write those rows again. Run ALTER TABLE ... SET LOGGED"
+            raise TableError(
+                f"{name} or a partition of it is UNLOGGED. A crash of PostgreSQL would empty it, and the sink would "
+                "not write those rows again.",
+                hint="Run ALTER TABLE ... SET LOGGED.",
             )
         return table
 

@@ -267,12 +267,11 @@ class Decoder:
             return None, change
         change.key = {name: cells[name] for name in key_fields}
         if self._null in change.key.values():
-            is_new = not shape.key and all(cell == self._null for cell in change.key.values())
-            result = "each is a new row" if is_new else "different rows may be taken for one"
-            self._warn(f"records have NULL in the key of {self._table.name}, so {result}")
-            if is_new:
-                change.key = {}
-                return None, change
+            if shape.key or any(cell != self._null for cell in change.key.values()):
+                raise ValueError(f"it has NULL in the key of {self._table.name}, so it may be taken for another row")
+            self._warn(f"records have NULL in the key of {self._table.name}, so each is a new row")
+            change.key = {}
+            return None, change
         return self._identity({field: row[field] for field in key_fields.values()}), change
 
     def with_key_fields(self, run: RecordRun) -> RecordRun:

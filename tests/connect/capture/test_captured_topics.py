@@ -169,7 +169,7 @@ async def test_only_a_table_with_a_key_is_compacted(client, name, tmp_path):
     }
     with pytest.raises(ConfigError, match="has no primary key"):
         await drain(client, sqlite_source(name, tmp_path / "db", name, "DROP TABLE users; CREATE TABLE users (id)"))
-    await drain(client, sqlite_source(name, tmp_path / "db", f"{name}-log"))
+    await drain(client, sqlite_source(f"{name}-log", tmp_path / "db", f"{name}-log"))
     assert await config_of(client, f"{name}-log") == LARGE
 
 
@@ -292,6 +292,18 @@ async def test_a_topic_belongs_to_one_table(client, name, tmp_path, caplog):
     await client.admin.delete_topic(TABLES_TOPIC)  # positions without claims, as 0.2.0 leaves them
     await asyncio.gather(*(drain(client, source) for source in sources))
     assert "replace those with the same keys" in caplog.text
+
+
+@limited
+async def test_a_table_with_another_key_needs_a_new_topic(client, name, tmp_path):
+    await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
+    rekeyed = "DROP TABLE users; CREATE TABLE users (id, mail PRIMARY KEY); INSERT INTO users VALUES (1, 'a')"
+    source = sqlite_source(name, tmp_path / "db", name, rekeyed)
+    with pytest.raises(ConfigError, match="has another key"):
+        await drain(client, source)
+    await client.admin.delete_topic(name)
+    await drain(client, source)
+    assert len(await stored(client, name)) == 1
 
 
 @limited

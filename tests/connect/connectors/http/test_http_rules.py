@@ -400,6 +400,7 @@ async def test_a_webhook_keeps_an_unknown_coding_and_the_named_parameters(monkey
 
 @limited
 async def test_a_query_that_is_not_stored_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
     async with webhook() as (post, _):
         assert [await post(b"a", path=b"/?event=paid") for _ in range(2)] == [204, 204]
     assert caplog.text.count("query of a request is not stored") == 1
@@ -426,11 +427,11 @@ async def test_a_webhook_may_have_a_lone_surrogate_outside_its_key() -> None:
     assert [record.value for record in offset_store.records] == [bodies[0]]
 
 
-async def test_a_placeholder_without_effect_is_named(server: Server, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_placeholder_without_effect_is_refused(server: Server) -> None:
     with pytest.raises(ConfigError, match="after #"):
         await configured(HttpSink, {"url": f"{server.origin}/users#{{key}}"}).open()
-    async with opened(HttpSink, url=f"{server.origin}/{{topic}}/{{Key}}/{{key}}"):
-        assert [each.getMessage().split()[3] for each in caplog.records] == ["{Key},"]
+    with pytest.raises(ConfigError, match=r"unknown placeholder \{Key\}"):
+        await configured(HttpSink, {"url": f"{server.origin}/{{topic}}/{{Key}}/{{key}}"}).open()
 
 
 @pytest.mark.parametrize(
@@ -449,9 +450,10 @@ async def test_a_400_of_nginx_for_a_setting_holds_the_sink(server: Server, title
 
 
 @limited
-async def test_paging_without_items_warns_that_a_page_is_one_record(
+async def test_paging_without_items_logs_that_a_page_is_one_record(
     server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level("INFO")
     server.responses = {"/a": {"data": {"orders": [1, 2]}, "next": None}}
     assert len(await poll(f"{server.origin}/a", MemoryOffsetStore(), next_url="next")) == 1
     assert "set items = 'data.orders'" in caplog.text

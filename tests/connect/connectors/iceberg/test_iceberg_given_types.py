@@ -17,7 +17,7 @@ in_both_modes = pytest.mark.parametrize("keys", [[], ["id"]])
         ("2012-01-02", "date"),
         ("2012-01-02 03:04:05", "timestamp"),
         ("2012-01-02T03:04:05+01:00", "timestamptz"),
-        ("2012-01-02T03:04:05.123456789Z", "timestamptz"),
+        ("2012-01-02T03:04:05.123456000Z", "timestamptz"),
     ],
 )
 async def test_a_time_transform_implies_the_type_of_text(lake, keys, text, kind):

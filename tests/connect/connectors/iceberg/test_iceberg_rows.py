@@ -296,17 +296,27 @@ async def test_the_key_of_a_filled_table_cannot_be_changed_by_a_setting(lake, ke
         await lake.sink(keys=["id"]).write(lake.batch({"id": 1, "v": 1}))
 
 
-async def test_types_that_iceberg_lacks_and_a_growing_scale(lake, caplog):
+async def test_types_that_iceberg_lacks_and_a_growing_scale(lake):
     sink = lake.sink(columns={"at": "timestamp[ns]", "unused": "int64"})
     headers = captured({"id": "smallint", "at": "text", "amount": "numeric"})
     amounts = "1.5", "123456789012.5", "0.33333333333333333333"
     for number, amount in enumerate(amounts):
-        row = {"id": number, "at": "2024-01-02T00:00:00.000001999Z", "amount": amount}
+        row = {"id": number, "at": "2024-01-02T00:00:00.000001000Z", "amount": amount}
         await sink.write(lake.batch(row, headers=headers))
     at = datetime(2024, 1, 2, microsecond=1, tzinfo=UTC)
     assert lake.rows("id", "at", "amount") == [(number, at, Decimal(amount)) for number, amount in enumerate(amounts)]
     assert lake.types() == {"id": "int", "at": "timestamptz", "amount": "decimal(32, 20)"}
-    assert "nanoseconds" in caplog.text
+
+
+@pytest.mark.parametrize("keys", [[], ["id"]])
+async def test_nanoseconds_are_cut_only_on_request(lake, keys):
+    sink = lake.sink(columns={"at": "timestamp[ns]"}, keys=keys)
+    batch = lake.batch({"id": 1, "at": "2024-01-02T00:00:00.000001999Z"})
+    with pytest.raises(ConfigError, match="'at' has nanoseconds"):
+        await sink.write(batch)
+    sink.errors_tolerance = "all"
+    await sink.write(batch)
+    assert lake.rows("at") == [(datetime(2024, 1, 2, microsecond=1, tzinfo=UTC),)]
 
 
 @pytest.mark.parametrize("items", [[{"a": 1}, None], [[{"unit-price": 1}], None, []]])

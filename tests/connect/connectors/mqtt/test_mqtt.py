@@ -261,3 +261,15 @@ async def test_a_lost_session_stops_the_source_and_later_messages_wait(skips: bo
         while not offset_store.seen:
             await read_source(make(), offset_store)
         assert offset_store.seen == [("t", b"a", b"x")]
+
+
+@pytest.mark.real_system
+@limited
+async def test_a_broker_that_grants_only_qos_0_stops_the_source() -> None:
+    with mosquitto("max_qos 0") as url:
+        source: Any = check_connector("doors", {"use": "mqtt-source", "url": url, "filters": "a", "topic": "t"}).make()
+        await source.open()
+        with pytest.raises(ConfigError, match="only with QoS 0"):
+            async with aclosing(source.read("", None)) as items:
+                await anext(items)
+        await source.close()

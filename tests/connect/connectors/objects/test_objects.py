@@ -329,10 +329,11 @@ async def test_a_deeply_nested_value_is_text_or_a_dead_letter(store: Any, settin
     assert [json.loads(data)["value_text"] for data in (await objects(store)).values()] == [value]
 
 
-async def test_an_ignored_part_of_url_is_logged(settings: dict[str, Any], caplog: pytest.LogCaptureFixture) -> None:
-    for folder in ("a#b", "a?b", "a%23b"):
-        sink = await opened(settings | {"url": f"s3://archive/{folder}"})
-    assert (caplog.text.count("so the folder is 'a'"), sink._bucket.client().prefix) == (2, "a#b")
+async def test_a_url_with_an_ignored_part_is_refused(settings: dict[str, Any]) -> None:
+    for folder in ("a#b", "a?b"):
+        with pytest.raises(ConfigError, match="%3F or %23"):
+            await opened(settings | {"url": f"s3://archive/{folder}"})
+    assert (await opened(settings | {"url": "s3://archive/a%23b"}))._bucket.client().prefix == "a#b"
 
 
 def routed(begin: int, end: int) -> Batch:

@@ -44,7 +44,9 @@ async def check_rollover(url: str, caplog: pytest.LogCaptureFixture) -> None:
             assert "alias rolled" not in caplog.text
             await http.post("/rolled/_rollover")
             for offset in (1, 2):
-                await sink.write(Batch([Record("rolled", None, b"a", offset=offset)]))
+                await sink.write(Batch([Record("rolled", b"{}", b"b", offset=offset)]))
+            with pytest.raises(DestinationError, match="alias rolled has several indexes"):
+                await sink.write(Batch([Record("rolled", None, b"a", offset=3)]))
         finally:
             await sink.close()
     assert caplog.text.count("only in rolled-000002, the write index of the alias rolled") == 1

@@ -62,7 +62,7 @@ async def test_a_source_that_could_miss_updates_does_not_start(file: str) -> Non
 @limited
 async def test_a_growing_column_shows_changes_also_those_with_the_same_timestamp(file: str) -> None:
     settings = {"file": file, "tables": "people", "column": "at"}
-    run(file, "INSERT INTO people (id, name, at) VALUES (1, 'a', 1), (2, 'b', 1), (9, 'no time', NULL)")
+    run(file, "INSERT INTO people (id, name, at) VALUES (1, 'a', 1), (2, 'b', 1)")
     offset_store = MemoryOffsetStore()
     await read_source(configured(SqliteSource, settings), offset_store)
     run(file, "INSERT INTO people (id, name, at) VALUES (0, 'c', 1)")  # committed later, in the same second
@@ -191,13 +191,20 @@ def test_deleting_the_last_rows_repeats_nothing_with_autoincrement(file: str) ->
     assert reader.after("DELETE FROM t WHERE id > 100; " + notes("x")) == ["x"]
 
 
-def test_equal_rows_and_a_change_that_is_undone_are_read(file: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_equal_rows_and_a_change_that_is_undone_are_read(file: str) -> None:
     reader = Reader(file, "at")
     assert reader.after("CREATE TABLE t (note, at DEFAULT 1); " + notes("a", "a")) == ["a", "a"]
     assert reader.after(notes("a", "b")) == ["a", "b"]
     assert reader.after("UPDATE t SET note = 'c' WHERE note = 'b'") == ["c"]
-    assert reader.after("UPDATE t SET note = 'b' WHERE note = 'c'; INSERT INTO t VALUES ('never', NULL)") == ["b"]
-    assert "is NULL are not read" in caplog.text
+    assert reader.after("UPDATE t SET note = 'b' WHERE note = 'c'") == ["b"]
+
+
+def test_a_row_without_a_value_in_the_column_stops_the_source_until_it_has_one(file: str) -> None:
+    reader = Reader(file, "at")
+    assert reader.after("CREATE TABLE t (note, at DEFAULT 1); " + notes("a")) == ["a"]
+    with pytest.raises(ConfigError, match="is NULL, which would never be read"):
+        reader.after("INSERT INTO t VALUES ('b', NULL)")
+    assert reader.after("UPDATE t SET at = 2 WHERE at IS NULL") == ["b"]
 
 
 def test_released_positions_continue(file: str) -> None:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from ottla.connect.model import DestinationError
+from ottla.connect.model import Bad, DestinationError
+from ottla.connect.typed_sink import BadRecords
 from tests.client.time_limit import limited
 from tests.connect.connectors.tables.copies import copy, lite, person, pg, record  # noqa: F401
 
@@ -31,11 +32,13 @@ async def test_a_row_in_a_child_by_inheritance_is_updated(pg):
 
 @pytest.mark.real_system
 @limited
-async def test_an_unlogged_copy_is_logged(pg, caplog):
+async def test_an_unlogged_table_holds_its_topic(pg):
     await pg.sql("CREATE UNLOGGED TABLE things (id int PRIMARY KEY, name text)")
+    with pytest.raises(DestinationError, match="SET LOGGED"):
+        await pg.write(person(1, "a"))
+    await pg.sql("ALTER TABLE things SET LOGGED")
     await pg.write(person(1, "a"))
-    await pg.offsets()
-    assert caplog.text.count("UNLOGGED") == 2
+    assert await pg.rows() == [(1, "a")]
 
 
 @limited
@@ -52,6 +55,13 @@ async def test_records_with_a_null_key_stay_apart(copy, caplog):
     await copy.write(keyless({"id": None, "name": "c"}), key_columns="id")
     assert await copy.rows("name") == [("a",), ("b",), ("c",)]
     assert "NULL in the key" in caplog.text
+
+
+@limited
+async def test_a_record_with_null_in_a_part_of_its_key_is_refused(copy):
+    await copy.sql("CREATE TABLE things (id int, part int, name text, UNIQUE (id, part))")
+    with pytest.raises((Bad, BadRecords), match="NULL in the key"):
+        await copy.write(*(keyless({"id": 1, "part": None, "name": it}) for it in "ab"), key_columns=["id", "part"])
 
 
 @pytest.mark.parametrize("clause", ["", "ON CONFLICT REPLACE"])
