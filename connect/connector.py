@@ -81,13 +81,13 @@ class Source(Connector):
 
     # What a position belongs to. These decide whether the task resumes, reads again, warns or stops.
     gap_recovery = cast("Recovery | None", None)
-    """How records that a topic has lost are written again: ``reread`` from the position None, or ``none`` if the origin
-    discards them, which is the default with ``confirm``. ``snapshot`` is for built-in sources with generations.
+    """How records that a topic has lost are written again: ``reread`` from the position None, or ``none`` if the source
+    system discards them, which is the default with ``confirm``. ``snapshot`` is for built-in sources with generations.
     """
     origin_settings = cast("Sequence[str] | None", None)
-    """The settings that name the origin. By default these are all texts and lists, except ``topic``."""
+    """The settings that name the source system. By default these are all texts and lists, except ``topic``."""
     compares_first_records = False
-    """Whether the task calls ``sample`` at each start, to recognize the origin by its first records."""
+    """Whether the task calls ``sample`` at each start, to recognize the source system by its first records."""
     tracks_topic_ids = False
     """Whether positions have the ids of the topics, so that the source itself handles a topic that is replaced."""
     inherited_topic_ids = cast("Collection[str]", ())
@@ -125,11 +125,11 @@ class Source(Connector):
         """Called once everything up to a position is committed, so that the other system may discard it."""
 
     async def origin_fingerprint(self, unit: Any, position: Any) -> str | None:
-        """Return a text that identifies what the origin has up to ``position``, such as the id of a database.
+        """Return a text that identifies what the source system has up to ``position``, such as the id of a database.
 
         It is stored with the position. If it differs before a later ``read``, the unit is read from its beginning.
-        Return "" if the origin lacks the position, and None if that is unknown. The default recognizes a unit that is
-        the path of a text file, with a position that is the offset after a line.
+        Return "" if the source system lacks the position, and None if that is unknown. The default recognizes a unit
+        that is the path of a text file, with a position that is the offset after a line.
         """
         if isinstance(unit, str) and unit and type(position) is int and position > 0:
             return await asyncio.to_thread(_lines_fingerprint, unit, position)
@@ -267,7 +267,7 @@ class Sink(Connector):
         return ()
 
     def applies_events(self) -> bool:
-        """Whether the sink makes copies of tables from Debezium's events, for which it needs all of them."""
+        """Whether the sink maintains tables from Debezium's events, for which it needs all of them."""
         return False
 
     def checks_cascades(self) -> bool:

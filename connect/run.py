@@ -25,8 +25,8 @@ from .tasks.sink.task import SinkTask
 from .tasks.sites import follow_primary
 from .tasks.source.offset_store import ClusterOffsetStore
 from .tasks.source.output_topics import routing_checksum
+from .tasks.source.source_systems import settings_checksum
 from .tasks.source.task import SourceTask
-from .tasks.source.unit_origins import settings_checksum
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
 from .tasks.transforms import chain, masked_input_fields
 from .topic_selection import TopicSelection

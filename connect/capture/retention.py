@@ -47,8 +47,8 @@ def growth_problem(table: CapturedTable, partitions: int) -> tuple[str, str] | N
     if not table.copies or len(table.copies[-1].ends) >= partitions:
         return None
     return (
-        f"{table.topic} has gained partitions since the last copy of the table {table.name}, so its readers may get "
-        "deleted or outdated rows back.",
+        f"{table.topic} has gained partitions since the last snapshot of the table {table.name}, so its readers may "
+        "get deleted or outdated rows back.",
         f"Run the source {table.header.source} with this release until it has copied the table again.",
     )
 

@@ -39,7 +39,7 @@ async def create_compacted(
     client: Client, topic: str, partitions: int, owner: Owner, *, validate_only: bool = False
 ) -> None:
     """Create a compacted topic, unless it exists. Raises ConfigError if it has another cleanup policy or other data."""
-    # After a failover to a standby that lacks the topic, a producer would create it with the default settings.
+    # After a failover to a standby cluster that lacks the topic, a producer would create it with the default settings.
     client.cluster.never_created |= {topic}
     try:
         create = client.admin.validate_topic if validate_only else client.admin.create_topic

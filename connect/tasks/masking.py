@@ -1,9 +1,9 @@
 """Keeps what a source's transforms mask or drop out of its dead letters.
 
-A source's dead letter is the only copy of its record, so it cannot just refer to the original, as a sink's does. It has
-the record as the failed transform got it, with the later masks applied in advance, and a retry resumes at that
-transform. If a later mask cannot be applied, there is no safe dead letter, and the source must stop,
-unless ``errors.tolerance = discard`` lets it give the content up.
+A source's dead letter is all that is left of its record, so it cannot just refer to the original, as a sink's does. It
+has the record as the failed transform got it, with the later masks applied in advance, and a retry resumes at that
+transform. If a later mask cannot be applied, there is no safe dead letter, and the source must stop, unless
+``errors.tolerance = discard`` lets it give the content up.
 """
 
 from collections.abc import Sequence

@@ -47,7 +47,7 @@ class TaskProgress:
         self.completed_hint: Callable[[str], str] = str  # adds the worker group to the commands in a message
         self.name = name
         self.now_s = now_s
-        self._complete_s = now_s()  # everything that the origin had at this time is stored
+        self._complete_s = now_s()  # everything that the source system had at this time is stored
         self.was_complete = False
         self._reasons: dict[Hashable, str] = {}
         self._calls: dict[Hashable, tuple[str, float]] = {}  # in progress, and since when

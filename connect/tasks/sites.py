@@ -1,7 +1,7 @@
 """Binds each run of a task to one cluster in one role and term.
 
-The client moves to the successor of a primary by itself. What a task has in memory, such as positions and topic ids, is
-not valid there. So the task ends with SiteChanged, and its next run loads all that from the successor.
+The client moves to a new primary by itself. What a task has in memory, such as positions and topic ids, is
+not valid there. So the task ends with SiteChanged, and its next run loads all that from the new primary.
 
 What has begun outside a drill never runs in one, and the reverse, since the two use different databases.
 """
@@ -67,7 +67,7 @@ class TaskSite:
             raise SiteChanged(f"its cluster is {self.cluster_id} now, with the role {site.role} in term {site.term}.")
 
     def check_successor(self) -> None:
-        """Raise ClusterReplaced if the cluster's successor refuses this client."""
+        """Raise ClusterReplaced if the new primary refuses this client."""
         self._cluster.succession.check_successor()
 
     async def until_switched(self) -> None:
@@ -83,7 +83,7 @@ class TaskSite:
         return self._cluster.time.now_ms()
 
     def is_copied(self, time_ms: int) -> bool:
-        """Whether all standbys have what was committed at this cluster time. A drill's commits never last."""
+        """Whether all standby clusters have what was committed at this cluster time. A drill's commits never last."""
         self.check()
         copied_ms = self.site.copied_ms(self.now_ms())
         return not self.is_drill and (copied_ms is None or time_ms + COPIED_MARGIN_MS < copied_ms)

@@ -207,8 +207,8 @@ async def check_source(
 
     The same must hold if one record is refused, with both values of ``errors.tolerance``. ``make`` creates a new
     instance of the source. The data must not change meanwhile, except by ``recreate``, which is called last and
-    replaces the origin, such as a table, by another of the same name. The source must then read all of it, or raise an
-    error. Unless its ``gap_recovery`` is ``none``, it must also refill topics that were deleted or restored.
+    replaces the source system, such as a table, by another of the same name. The source must then read all of it, or
+    raise an error. Unless its ``gap_recovery`` is ``none``, it must also refill topics that were deleted or restored.
 
     Returns the records; dead letters have the topic ``dead``. Raises AssertionError, which names the first difference.
     """
@@ -283,7 +283,9 @@ async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable
     except Exception:  # stopping with an error is allowed
         return
     missing = [each for each in await read_source(make()) if each not in found]
-    assert not missing, f"the origin was created again, and the source resumed from its position: missing {missing[:3]}"
+    assert not missing, (
+        f"the source system was created again, and the source resumed from its position: missing {missing[:3]}"
+    )
 
 
 def _difference(found: Sequence[Any], expected: Sequence[Any]) -> str:

@@ -54,8 +54,8 @@ REFUSED_S = 30.0
 TYPES_UNIT = "types"
 """A dummy unit, whose position keeps the column types of expired positions. Its empty digest matches no file."""
 GAP_ADVICE = (
-    "If the log was rotated into another directory, put a symbolic link to that directory beside it. If its copy is "
-    "compressed with LZ4, decompress it. Then start the source again. If such gaps are expected, set "
+    "If the log was rotated into another directory, put a symbolic link to that directory beside it. If the rotated "
+    "file is compressed with LZ4, decompress it. Then start the source again. If such gaps are expected, set "
     "skip_deleted = true."
 )
 UNTYPED_HINT = (
@@ -106,7 +106,7 @@ class FileSource(TransientSource):
     last_line_s: float | None = None
     """How long a file must be unchanged until a line without an end is read. By default 5, or 300 if it has grown."""
     skip_deleted: bool = False
-    """Whether to continue if a log was truncated or replaced, and there is no copy with its unread lines."""
+    """Whether to continue if a log was truncated or replaced, and there is no rotated file with its unread lines."""
 
     origin_settings = ()  # a position has digests of its file
     _clock: Clock = SystemClock()
@@ -278,7 +278,7 @@ class FileSource(TransientSource):
         except PendingFile:
             yield Waiting(f"the original of {path} to be read")
         except DuplicateFile as original:
-            self._warn(unit, f"{path} is not read while it is a copy of {original}.")
+            self._warn(unit, f"{path} is not read while it is a duplicate of {original}.")
         except (Unreadable, UnicodeError, OSError) as error:
             message = f"{path} is not read: {error}."
             self._refuse(unit, message, error, is_new=position is None)
@@ -364,7 +364,7 @@ class FileSource(TransientSource):
     def _check_gap(self, path: str, lost: StoredPosition) -> None:
         """Raise PositionStop for a log whose content after ``lost`` is gone, unless the user has accepted that."""
         cause = (
-            f"{path} was truncated or replaced, and neither its directory nor a subdirectory has a readable copy of "
+            f"{path} was truncated or replaced, and neither its directory nor a subdirectory has a readable file with "
             f"the former content, which may have had lines after byte {lost['byte']}."
         )
         if self.skip_deleted:

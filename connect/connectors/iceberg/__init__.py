@@ -16,7 +16,7 @@
 ``position_deletes``  reads and writes delete files
 ``data_files``        the files that one commit adds and removes
 ``upserts``           reduces rows to one change for each key, and applies the changes to those files
-``copies``            the branch in which a new copy of a captured table is built
+``copies``            the branch in which a new generation of a captured table is built
 ``commits``           commits a snapshot, unless another writer was first
 ``expiry``            expires snapshots by the table's retention
 ``maintenance``       compacts files, and deletes unused ones

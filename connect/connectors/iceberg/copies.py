@@ -42,7 +42,7 @@ class TableCopy(Table):
 
 
 def being_written(table: Table) -> Table:
-    """Return the view to write to: a ``TableCopy`` if the table has the branch of a new copy, else the table."""
+    """Return the view to write to: a ``TableCopy`` if the table has the branch of a new generation, else the table."""
     return TableCopy(table) if BRANCH in table.metadata.refs and COPY in table.properties else table
 
 

@@ -76,7 +76,7 @@ def check_catalog(table: Table, moved_from: str) -> None:
     there = table.properties.get(CATALOG) or owning_catalog(table) or here
     if there not in (here, moved_from):
         raise ConfigError(
-            f"the table {name} in {location} belongs to the catalog {there}, and {here} seems to be a copy of that.",
+            f"the table {name} in {location} belongs to the catalog {there}, and {here} seems to be a clone of that.",
             hint=f"{OWN_WAREHOUSE} If that catalog has moved here and is out of use, set moved_from = "
             f"{json.dumps(there)}.",
         )
@@ -95,7 +95,7 @@ def check_is_newest(table: Table) -> None:
             return
     assert newest is not None
     raise ConfigError(
-        f"the table {name_of(table)} has newer metadata than its catalog knows, so that is a copy or a backup.",
+        f"the table {name_of(table)} has newer metadata than its catalog knows, so that is a clone or a backup.",
         hint=f"{OWN_WAREHOUSE} {registration_advice(name_of(table), newest)}",
     )
 

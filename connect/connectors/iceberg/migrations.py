@@ -105,7 +105,7 @@ def migrated(
             if field not in (state.key or ()) or is_empty or _keeps_column(column.type, wanted):
                 state = _retyped(state, column, wanted)
             elif may_rewrite and header.source == DEBEZIUM and _is_exact_cast(column, old[field], new[field], wanted):
-                state = _with_column(state, column, replace(column, type=wanted))  # Debezium sends no new copy
+                state = _with_column(state, column, replace(column, type=wanted))  # Debezium sends no new generation
             else:
                 hint = f"The sink continues if the source begins a new generation a few seconds later. If not: {REFILL}"
                 raise RefillError(f"the key column {field} of {header.table} became {new[field]}.", hint=hint)

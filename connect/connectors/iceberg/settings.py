@@ -65,7 +65,7 @@ class IcebergSettings(Sink):
     spark_compatible: bool = True
     """With false, new columns may have names that Iceberg reserves, such as ``_partition``, and the type ``time``."""
     moved_from: str = ""
-    """The former address of the catalog, as an error names it. Without it, the sink takes the catalog for a copy."""
+    """The former address of the catalog, as an error names it. Without it, the sink takes the catalog for a clone."""
     credentials: Secret = Secret("")
     """For S3, such as ``access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}``."""
     cloud_login: bool = False

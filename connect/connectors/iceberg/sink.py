@@ -8,7 +8,7 @@ task that has lost its partitions can only write what the table still lacks.
 Invariants:
 
 * Only the offsets stored in a table say which records it has. The sink keeps none of its content between batches.
-* While a new copy is built, "the table" is its branch (see ``copies``).
+* While a new generation is built, "the table" is its branch (see ``copies``).
 * If a table's offsets move back, as after a rollback, the task restarts from them before it writes again.
 * A topic with bad records is not written until the task has stored their dead letters. The other topics of the batch
   are written at once, and their stored offsets make the repeated ``write`` skip them.
@@ -119,7 +119,7 @@ class IcebergWriter(TypedSink):
         self._batches: Counter[str] = Counter()
         self._committing = asyncio.Lock()
         self._checked: dict[UUID, int] = {}  # the next sequence number of each table that passed ``check_is_newest``
-        self._copying: set[str] = set()  # the topics whose tables had a branch with a new copy
+        self._copying: set[str] = set()  # the topics whose tables had a branch with a new generation
         self._client: Client | None = None
         self._captured: CopyEnds | None = None
         self._idle_tables: IdleTables | None = None
@@ -169,7 +169,7 @@ class IcebergWriter(TypedSink):
         return ".".join(table_identifier(self._settings.table, topic))
 
     def _load(self, topic: str) -> Table | None:
-        """Load and check a topic's table, or return None. While a new copy is staged, returns the view of that copy."""
+        """Load and check a topic's table, or return None. While a new generation is staged, returns its view."""
         with destination_errors(f"the table {self._name(topic)} cannot be loaded"):
             try:
                 table = self._connected().load_table(self._name(topic))
@@ -342,7 +342,7 @@ class IcebergWriter(TypedSink):
         return awaited_copies([self._name(topic) for topic in sorted(self._copying)])
 
     async def _publish_if_complete(self, topic: str) -> None:
-        """Publish a table's staging branch if it has the source's whole new copy. The next call retries a conflict."""
+        """Publish a table's staging branch if it has the whole new generation. The next call retries a conflict."""
         table, position = await self._current(topic)
         if not isinstance(table, TableCopy) or _is_paused(table) or position.topic_id != self.topic_ids.get(topic):
             return
@@ -356,7 +356,7 @@ class IcebergWriter(TypedSink):
         with destination_errors(f"the table {self._name(topic)} cannot be written"), suppress(*_CONFLICTS):
             await call(publish, table, position)
             self._copying.discard(topic)
-            log.info("%s publishes the new copy of %s.", self.connector_name, name_of(table))
+            log.info("%s publishes the new generation of %s.", self.connector_name, name_of(table))
 
     # --- tables without new records -----------------------------------------------------------------------------------
 
@@ -409,7 +409,7 @@ class IcebergWriter(TypedSink):
                     async with self._committing:
                         await self._publish_if_complete(topic)
                 except Exception as error:
-                    self._warn(topic, f"the new copy cannot be published yet: {error}", subject="copy")
+                    self._warn(topic, f"the new generation cannot be published yet: {error}", subject="copy")
             await asyncio.sleep(self.batch_s + IDLE_MARGIN_S)
 
     # --- commits ------------------------------------------------------------------------------------------------------
@@ -481,7 +481,7 @@ class IcebergWriter(TypedSink):
         if position.copy is None or not expiry.summarized(published(table).current_snapshot(), TOTAL_DATA_FILES):
             log.info("%s empties %s, because %s begins a new generation.", self.connector_name, name, position.topic)
             return table
-        text = "%s builds a new copy of %s in the branch %s. Readers see the old rows until it is complete."
+        text = "%s builds a new generation of %s in the branch %s. Readers see the old rows until it is complete."
         log.info(text, self.connector_name, name, BRANCH)
         return TableCopy(published(table))
 

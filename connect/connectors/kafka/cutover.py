@@ -1,4 +1,4 @@
-"""Plans a cutover: the offsets at which the groups of a Kafka cluster resume in its copy, and which groups cannot.
+"""Plans a cutover: the offsets at which the groups of a Kafka cluster resume in Ottla, and which groups cannot.
 
 Kafka's clients are down during a cutover. To be fast, each partition is read once, whatever the number of groups, and
 one consumer reads many partitions. A partition's result counts only if the connector has copied none of it meanwhile.
@@ -42,12 +42,12 @@ TRIES = 5
 COMPARED, COMPARED_MIN = 200_000, 100
 """The last offsets to compare: COMPARED in all partitions together, but at least COMPARED_MIN in each."""
 OFFSETS_AT_ONCE, COPIES_AT_ONCE = 1_000_000, 16
-"""Limits of the memory: the offsets of the partitions that are read together, and the consumers of their copies."""
+"""Limits of the memory: the offsets of the partitions that are read together, and the consumers in Ottla."""
 COORDINATOR_PAUSE_S, COORDINATOR_TRIES = 0.2, 150
 _COORDINATOR_MOVES = frozenset(
     {KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.NOT_COORDINATOR}
 )
-WAIT = "Stop all producers there, and run the source until the copy has everything."
+WAIT = "Stop all producers there, and run the source until the target topic has everything."
 CommittedOffsets = dict[tuple[str, int], int]
 
 
@@ -144,7 +144,7 @@ async def planned(
 
 
 class _Planner:
-    """Builds a CutoverPlan by comparing a Kafka cluster with its copy in Ottla."""
+    """Builds a CutoverPlan by comparing a Kafka cluster with the target topics in Ottla."""
 
     def __init__(
         self, source: KafkaSource, admin: AdminClient, client: Client, name: str, offsets_topic: str, compares: bool
@@ -179,12 +179,12 @@ class _Planner:
         if self._trimmed:
             plan.notes.append(
                 f"Kafka has deleted old records of {_some(self._trimmed)}. The source does not follow DeleteRecords, "
-                "so the copies may still have them. To delete them: ottla topic trim"
+                "so the target topics may still have them. To delete them: ottla topic trim"
             )
         if self._partly_compared:
             plan.notes.append(
                 f"Only the last {window} offsets of each partition of {_some(self._partly_compared)} were compared. "
-                "If another producer has written to the copy before these, the groups skip its records."
+                "If another producer has written to the target topic before these, the groups skip its records."
             )
         return plan
 
@@ -308,9 +308,9 @@ class _Planner:
             position, here = positions.get(name, {}), self._source.target_topic(name)
             copy = copies.get(here)
             if is_recreated(position, topic):
-                problem = f"{name} was recreated in Kafka, and the copy is of the old one."
+                problem = f"{name} was recreated in Kafka, and the target topic is of the old one."
             elif COPY_ID in position and (copy is None or position[COPY_ID] != str(copy.topic_id)):
-                problem = f"the copy {here} was deleted, or `topic` has changed."
+                problem = f"the target topic {here} was deleted, or `topic` has changed."
             elif copy is None:
                 problem = f"{name} is not copied yet."
             else:
@@ -333,7 +333,7 @@ class _Planner:
     # --- partitions --------------------------------------------------------------------------------------------------
 
     async def _check_partitions(self, window: int) -> None:
-        """Compare the unchecked partitions with their copies, and translate the groups' offsets.
+        """Compare the unchecked partitions with their target topics, and translate the groups' offsets.
 
         A partition of which the connector copies more records meanwhile is left for the next attempt.
         """
@@ -360,7 +360,7 @@ class _Planner:
         """Look up the start, stable and end offsets in Kafka of the partitions that are still to be checked.
 
         A partition is reported as failed, and left out, if its leader does not respond, or its log was truncated or has
-        diverged from the copy.
+        diverged from the target topic.
         """
         partitions, logs = sorted(self._pending), {}
         starts, stables, ends = [
@@ -385,7 +385,7 @@ class _Planner:
     async def _tails(
         self, logs: dict[KafkaPartition, _Log], begins: dict[KafkaPartition, int]
     ) -> dict[KafkaPartition, tuple[LogTails, int | None]]:
-        """Read the last records of each Kafka partition and of its copy in Ottla.
+        """Read the last records of each Kafka partition and of its target topic in Ottla.
 
         Returns them by partition, with the offset of the first Kafka record that was not copied, if there is one.
         """
@@ -402,7 +402,7 @@ class _Planner:
         async def with_copy(at: KafkaPartition) -> tuple[LogTails, int | None]:
             (name, number), reached = at, logs[at].reached
             count = reached - begins[at] if name in self._compacted else len(originals[at])
-            async with self._copy_readers:  # one more record shows whether the copy begins earlier
+            async with self._copy_readers:  # one more record shows whether the target topic begins earlier
                 copies, end = await _last_records(self._client, self._source.target_topic(name), number, count + 1)
             return LogTails(originals[at], reached, copies, end, name in self._compacted), uncopied.get(at)
 
@@ -415,36 +415,39 @@ class _Planner:
         if log.start:
             self._trimmed.add(partition[0])
         if log.copied is not None and log.copied < log.start:
-            gap = f"Kafka has deleted the offsets {log.copied} to {log.start - 1} of {at} before the copy."
+            gap = f"Kafka has deleted the offsets {log.copied} to {log.start - 1} of {at} before they were copied."
             self._plan.notes.append(gap)
         if uncopied is not None or log.stable < log.end:
             self._fail([], ConfigError(f"{at} is copied only up to offset {log.reached} of {log.end}.", hint=WAIT))
 
     def _compare(self, partition: KafkaPartition, tails: LogTails, is_whole: bool) -> bool:
-        """Warn in the plan if a partition's copy differs from Kafka. Returns whether the copy has extra records."""
+        """Warn in the plan if a target partition differs from Kafka. Returns whether it has extra records."""
         if not self._compares:
             return False
         at, lacking = "{}-{}".format(*partition), tails.lacking(is_whole)
         if lacking is None:
             self._plan.notes.append(
-                f"The copy of {at} has records that Kafka does not have: those of another producer, or those that "
-                "Kafka has lost by a truncation or deleted by a tombstone that the source missed."
+                f"The target partition {at} has records that Kafka does not have: those of another producer, or those "
+                "that Kafka has lost by a truncation or deleted by a tombstone that the source missed."
             )
         elif lacking:
             self._plan.notes.append(
-                f"The copy of {at} lacks at least {lacking} of Kafka's records. They are dead letters, or its "
+                f"The target partition {at} lacks at least {lacking} of Kafka's records. They are dead letters, or its "
                 "retention has deleted them."
             )
         elif tails.copies and not tails.originals and self._readers.get(partition):
-            self._plan.notes.append(f"Kafka has no record to compare with the copy of {at}. Its groups skip it all.")
+            self._plan.notes.append(
+                f"Kafka has no record to compare with the target partition {at}. Its groups skip it all."
+            )
         return lacking is None
 
     def _translate(
         self, partition: KafkaPartition, log: _Log, tails: LogTails, uncopied: int | None, has_others: bool
     ) -> None:
-        """Translate each group's Kafka offset in a partition to the copy's offset, and add that to the plan.
+        """Translate each group's Kafka offset in a partition to the target topic's offset, and add that to the plan.
 
-        A group is refused instead if it has read further than the copy reaches, or might skip records in the copy.
+        A group is refused instead if it has read further than the target topic reaches, or might skip records in the
+        target topic.
         """
         plan, (name, number) = self._plan, partition
         at, here = f"{name}-{number}", self._source.target_topic(name)
@@ -458,11 +461,12 @@ class _Planner:
             if offset > log.stable:
                 error = ConfigError(f"{group} has read an open transaction of {at}.", hint=WAIT)
             elif uncopied is not None and uncopied < offset:
-                message = f"{group} is at offset {committed} of {at}, and the copy at {log.reached}."
+                message = f"{group} is at offset {committed} of {at}, and the target topic at {log.reached}."
                 error = ConfigError(message, hint=WAIT)
             elif self._compares and (has_others or not is_equal):
                 error = ConfigError(
-                    f"the copy of {at} differs from Kafka's records, so {group} may skip some at offset {copy_offset}.",
+                    f"the target partition {at} differs from Kafka's records, so {group} may skip some at offset "
+                    f"{copy_offset}.",
                     hint="It lacks records, or has those of another producer. Choose an offset that skips nothing "
                     "unread, and set it with: ottla group seek",
                 )

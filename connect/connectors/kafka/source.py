@@ -62,8 +62,9 @@ GROUP = "ottla-connect"
 MIRROR = "ottla mirror run --from HOST:PORT"
 NOT_COPIED = (
     "Schemas, users, ACLs and quotas are not copied. Run `ottla schema copy URL` before a producer registers a schema "
-    "here, or old records are decoded with the wrong one. Offsets differ in the copy, so the checkpoints of programs "
-    f"that store their offsets, such as Spark and Flink, are not valid here. A mirror keeps all but users: {MIRROR}"
+    "here, or old records are decoded with the wrong one. Offsets differ in the target topic, so the checkpoints of "
+    "programs that store their offsets, such as Spark and Flink, are not valid here. A mirror keeps all but users: "
+    f"{MIRROR}"
 )
 STALE = (
     KafkaError._AUTO_OFFSET_RESET,
@@ -80,7 +81,7 @@ class KafkaSource(Source):
 
     Missing topics are created with the partitions and settings of the original. Transactions that were aborted
     there are left out. By default it stops at a record that it cannot copy. ``ottla connect cutover`` moves consumer
-    groups. Offsets differ in the copy. To move a cluster without changing its records, use ``ottla mirror run``.
+    groups. Offsets differ in Ottla. To move a cluster without changing its records, use ``ottla mirror run``.
     """
 
     servers: str
@@ -88,7 +89,7 @@ class KafkaSource(Source):
     patterns: list[str]
     """Names of topics or patterns, such as ``orders`` or ``metrics.*``. One that begins with ``!`` excludes topics."""
     topic: str = "{topic}"
-    """The name of each copy in Ottla."""
+    """The name of each target topic in Ottla."""
     options: list[str] = []  # noqa: RUF012  # a default, which nobody changes
     """Settings of librdkafka, such as ``security.protocol=SASL_SSL`` and ``sasl.username=mirror``."""
     password: Secret = Secret("")
@@ -151,9 +152,9 @@ class KafkaSource(Source):
 
     def truncation_hint(self, topic: str) -> str:
         return (
-            "It was truncated or recreated, so the copy may have records that Kafka has lost. Save them, and delete "
-            f'{self.target_topic(topic)} here, so that it is copied again. Or add "!{topic}" to `patterns` to continue '
-            "with the other topics."
+            "It was truncated or recreated, so the target topic may have records that Kafka has lost. Save them, and "
+            f'delete {self.target_topic(topic)} here, so that it is copied again. Or add "!{topic}" to `patterns` to '
+            "continue with the other topics."
         )
 
     async def open(self) -> None:
@@ -407,24 +408,24 @@ class _Reading:
         for name, number in await asyncio.to_thread(with_gaps, source.reader, unread):
             gap = (
                 f"{name}-{number} was not copied for longer than its delete.retention.ms, and Kafka may have removed "
-                "tombstones, whose keys would stay in the copy"
+                "tombstones, whose keys would stay in the target topic"
             )
             if not source.skip_deleted:
                 again = f"Delete {source.target_topic(name)} here, so that it is copied again."
                 accepted = {key: value for key, value in positions[name].items() if key != READ_MS}
-                effect = "Otherwise the copy skips these tombstones, as it always does with skip_deleted = true."
+                effect = "Otherwise the source skips these tombstones, as it always does with skip_deleted = true."
                 raise PositionStop(f"{gap}.", effect, [("", self._positions | {name: accepted})], again)
             log.warning("%s", gap)
 
     def _copy_again(self, names: set[str], cause: str, advice: str) -> PositionStop:
-        """Return a stop whose resolution appends these topics, from their start, to what their copies have."""
+        """Return a stop whose resolution appends these topics, from their start, to what their target topics have."""
         effect = f"Otherwise all that Kafka has of {', '.join(sorted(names))} is appended, which may repeat records."
         return PositionStop(
             cause, effect, [("", self._positions | {name: {RECREATED: True} for name in names})], advice
         )
 
     async def _valid_position(self, name: str, topic: KafkaTopic) -> dict[str, Any]:
-        """Return a topic's position, without its offsets if the topic was recreated or its copy was deleted."""
+        """Return a topic's position, without its offsets if the topic was recreated or its target topic was deleted."""
         position = self._positions.get(name, {})
         if is_recreated(position, topic):
             log.warning(
@@ -433,7 +434,7 @@ class _Reading:
             position = {key: value for key, value in position.items() if key == COPY_ID}
             position |= {ID: topic.id, RECREATED: True}
         if self._client is not None and position and await self._has_lost_copy(self._client, name, position):
-            message = "%s is copied again from its start into %s: its copy was deleted, or `topic` has changed"
+            message = "%s is copied again from its start into %s: its target topic was deleted, or `topic` has changed"
             log.warning(message, name, self._source.target_topic(name))
             return {}
         return dict(position)
@@ -482,9 +483,9 @@ class _Reading:
                 skipped.setdefault(name, dict(position))[str(number)] = offsets.start
             first[name, number] = max(offset, offsets.start)
         if gaps:
-            gap = f"Kafka has deleted the offsets {', '.join(gaps)} before the copy"
+            gap = f"Kafka has deleted the offsets {', '.join(gaps)} before they were copied"
             if not self._source.skip_deleted:
-                effect = "The copy can only skip them, as it always does with skip_deleted = true."
+                effect = "The source can only skip them, as it always does with skip_deleted = true."
                 raise PositionStop(f"{gap}.", effect, [("", self._positions | skipped)])
             log.warning("%s; they are skipped", gap)
         return first

@@ -122,7 +122,7 @@ def assignments(config: dict[str, str]) -> str:
 def differences(name: str, wanted: Mapping[str, str], here: Mapping[str, str | None]) -> list[str]:
     """Return a message for each setting in which a topic's copy differs, with the command that corrects it."""
     return [
-        f"{name} has {key}={here[key]}, and is no exact copy without: ottla topic set {name} {key}={value}"
+        f"{name} has {key}={here[key]}, and differs from Kafka's without: ottla topic set {name} {key}={value}"
         for key, value in sorted(wanted.items())
         if here.get(key, value) != value
     ]

@@ -124,7 +124,7 @@ class KeptBatches:
             return
         if own.is_drill:
             if stamp.database == self._table.database:
-                raise Unavailable(f"a copy of the database: this cluster is in a drill, and {table} is the primary's")
+                raise Unavailable(f"a clone of the database: this cluster is in a drill, and {table} is the primary's")
         elif own.lineage != other.lineage:
             if other.cluster_id not in (own.cluster_id, self._copied_from):
                 raise PositionStop(

@@ -21,8 +21,8 @@ from .messages import as_lsn, position_of
 from .selection import Publication, SourceTable
 
 NEW_COPY = (
-    "A new copy of all tables repeats their rows and skips the unread changes, and sinks then delete the rows that the "
-    "tables no longer have."
+    "A new snapshot of all tables repeats their rows and skips the unread changes, and sinks then delete the rows "
+    "that the tables no longer have."
 )
 
 WHOLE = 0

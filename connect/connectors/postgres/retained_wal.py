@@ -17,7 +17,7 @@ INTERVAL_MS = 5_000
 
 
 async def retained_bytes_max(session: SourceConnection) -> int:
-    """Return how far the slot may lag for a standby. The server invalidates it at ``max_slot_wal_keep_size``."""
+    """Return how far the slot may lag for a standby cluster. It is invalidated at ``max_slot_wal_keep_size``."""
     limit_mb: int = await session.value("SELECT setting::int FROM pg_settings WHERE name = 'max_slot_wal_keep_size'")
     return RETAINED_BYTES_MAX if limit_mb < 0 else min(RETAINED_BYTES_MAX, (limit_mb << 20) // 4)
 
@@ -47,7 +47,7 @@ class RetainedWal:
             if not is_copied and self._stored[-1][1] - self._confirmed <= self._bytes_max:
                 break
             if not is_copied and not self._is_exceeded:
-                text = "%s retains at most %d MiB of WAL for the standby, so a failover now would need a new snapshot."
+                text = "%s retains at most %d MiB of WAL for the standby cluster, so a failover now needs a snapshot."
                 log.warning(text, self._name, self._bytes_max >> 20)
             self._confirmed, self._is_exceeded = self._stored.popleft()[1], not is_copied
         return self._confirmed

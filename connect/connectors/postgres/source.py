@@ -96,7 +96,7 @@ class PostgresSource(Source):
     snapshots: dict[str, str] = {}  # noqa: RUF012
     """A label for each table, such as ``{orders = "2026-12-26"}``. A table is copied again when its label changes."""
     snapshots_replace: bool = False
-    """Whether such a copy begins a generation, so that sinks also delete the rows that the table does not have."""
+    """Whether such a snapshot begins a generation, so that sinks also delete the rows that the table does not have."""
     failover: bool = False
     """Whether standbys synchronize the slot, so that the source resumes after a failover. It needs PostgreSQL 17."""
     timeout_s: float = 60.0
@@ -306,7 +306,7 @@ class PostgresSource(Source):
         if self._is_drill and position is not None and position.get("instance") == instance:
             raise ConfigError(
                 "this cluster is in a drill, and url names the database that the primary reads.",
-                hint="Give the source a copy of the database.",
+                hint="Give the source a clone of the database.",
             )
         return "" if self._is_drill else instance
 
@@ -314,7 +314,7 @@ class PostgresSource(Source):
         if self._is_drill:
             raise ConfigError(
                 f"this cluster is in a drill, and the slot {slot} may be the primary's.",
-                hint="Give the source a copy of the database, and another slot.",
+                hint="Give the source a clone of the database, and another slot.",
             )
 
     async def _retained_wal(self, origin: SlotIdentity) -> RetainedWal:
@@ -495,7 +495,9 @@ class PostgresSource(Source):
                 log.warning("%s: %s matches no table that the source reads.", name, pattern.text)
         if catalog_snapshot.publication.omitted:
             omitted = ", ".join(catalog_snapshot.publication.omitted)
-            log.warning("%s: the publication %s leaves out %s, so copies differ.", name, context.publication, omitted)
+            log.warning(
+                "%s: the publication %s leaves out %s, so sinks miss those changes.", name, context.publication, omitted
+            )
         for table in catalog_snapshot.tables.values():
             if table.entry.parents and not table.entry.is_partition:
                 log.info("%s: the rows of %s, which inherits from another table, have their own topic.", name, table)

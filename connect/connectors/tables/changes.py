@@ -114,7 +114,9 @@ class Decoder:
             kind = parse_type(wanted)
             if kind is None or kind.is_array or kind.name not in NUMBERS:
                 continue
-            problem = f"{self._table.name}.{column.name} is {declared} in the source, but sorts as text in the copy."
+            problem = (
+                f"{self._table.name}.{column.name} is {declared} in the source, but sorts as text in the destination."
+            )
             identifier = quoted(column.name)
             if not is_sqlite:
                 table = ".".join(map(quoted, self._table.name))

@@ -59,7 +59,7 @@ class StagedBatches:
         rows = await self._database.query(select, self._destination, number) if exists else []
         if not rows:
             raise TableError(
-                f"{STAGED} lacks records of the new copy of {self._facts.name}.",
+                f"{STAGED} lacks records of the new snapshot of {self._facts.name}.",
                 hint=f"Stop the sink, delete its positions and the table's row with number = {int(Fact.STAGED)} from "
                 f"{OFFSETS}, and start it. It then reads its topics again.",
             )

@@ -182,7 +182,7 @@ def unordered_deletion(facts: Facts, runs: Sequence[RecordRun], table_id: int) -
 
 
 def current(facts: Facts, run: RecordRun) -> RecordRun | None:
-    """Return ``run`` without the records superseded by a TRUNCATE or a new copy of the table, or None if all are."""
+    """Return ``run`` without the records superseded by a TRUNCATE or a new snapshot, or None if all are."""
     header, records = run.shape.table, run.records
     if header is not None:
         highest = facts.get(Fact.GENERATION, header.source, header.schema, header.table) or 0
@@ -298,7 +298,7 @@ class PendingChanges:
         if len(rows) > len(self._stored) and (len(rows) > PENDING_ROWS_MAX or size > PENDING_BYTES_MAX):
             raise TableError(
                 f"{len(rows)} changes of {self._destination} wait for other rows: {next(iter(rows.values()))[1]}.",
-                hint="Write the rows that they need, or drop this constraint in the copy.",
+                hint="Write the rows that they need, or drop this constraint in the destination.",
             )
         if rows:
             await self._database.own_table(PENDING, PENDING_COLUMNS)

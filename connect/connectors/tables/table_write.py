@@ -174,9 +174,9 @@ class TableWrite:
             async with self._database.transaction():
                 await self._database.own_table(STAGED, STAGED_COLUMNS)
         except TableError as error:
-            self._access.warn(f"readers of {self.name} miss rows until its new copy is complete, because {error}")
+            self._access.warn(f"readers of {self.name} miss rows until its new snapshot is complete, because {error}")
             return None
-        self.lines.append(f"stages a new copy of {self.name}. Readers see the old rows until it is complete")
+        self.lines.append(f"stages a new snapshot of {self.name}. Readers see the old rows until it is complete")
         return AwaitedCopy.of(header)
 
     async def define(self, run: RecordRun, key: Sequence[str]) -> None:

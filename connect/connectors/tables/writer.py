@@ -115,7 +115,7 @@ class DatabaseWriter(TableAccess):
         """Create or extend the destination table for an empty source table, unless records were written to it."""
         key = self.sink.key_columns or captured.key
         if not key or not set(key) <= captured.header.columns.keys():
-            self.warn(f"the empty table {captured.name} gets no copy, because it lacks the columns of a key")
+            self.warn(f"the empty table {captured.name} is not created, because it lacks the columns of a key")
             return
         shape = RecordShape(captured.key, captured.header)
         run = RecordRun(shape, Columns(captured.topic, 0, [0], [0], [None], [None], [()]))
@@ -126,7 +126,7 @@ class DatabaseWriter(TableAccess):
                     await self.database.lock(write.name, is_exclusive=True)
                     await write.define(run, key)
         except RecordError as error:
-            self.warn(f"the empty table {captured.name} gets no copy: {error}")
+            self.warn(f"the empty table {captured.name} is not created: {error}")
             return
         for line in write.lines:
             log.info("%s %s", self.sink.connector_name, line)
@@ -188,7 +188,7 @@ class DatabaseWriter(TableAccess):
                 raise BadRecords(list(new.values()))
             await staged.clear()
             await facts.store(self.database)
-        done.lines.append(f"publishes the new copy of {name}")
+        done.lines.append(f"publishes the new snapshot of {name}")
         self._report(done)
         self._note_staged(name, None)
 

@@ -83,7 +83,7 @@ def _rewinds(facts: Facts, decision: Decision) -> bool:
     log, stored, intact = facts.log, facts.stored, _intact_until(facts, facts.stored)
     if decision.rule is not Rule.MOVED:
         return stored is not None and decision.rule in {Rule.RECREATED, *STOPS} - {Rule.DELETED}
-    if stored is None or stored.offset == log.start:  # it may have met output of another history
+    if stored is None or stored.offset == log.start:  # it may have met output of another timeline
         return decision.offset == log.start or (stored is not None and intact < stored.offset)
     return decision.offset < stored.kept or intact < max(stored.offset, stored.partial_end)
 

@@ -45,7 +45,7 @@ class CopyEnds:
 
     def __init__(self, client: Client, name: str, now_s: Callable[[], float] | None = None) -> None:
         self._client, self._name, self._now_s = client, name, now_s or time.monotonic
-        self._registry = TableRegistry(client, f"{name} cannot know when a new copy of a table is complete")
+        self._registry = TableRegistry(client, f"{name} cannot know when a new snapshot of a table is complete")
         self._assumed: dict[str, _AssumedEnd] = {}
 
     async def is_copy_complete(
@@ -61,7 +61,7 @@ class CopyEnds:
         except OttlaError as error:
             if not error.retriable:
                 raise
-            log.info("%s cannot tell yet whether the copy in %s is complete: %s", self._name, topic, error)
+            log.info("%s cannot tell yet whether the snapshot in %s is complete: %s", self._name, topic, error)
             return False
 
     async def topic_id(self, topic: str) -> str:
@@ -94,7 +94,7 @@ class CopyEnds:
         if now_s - assumed.since_s < QUIET_S or not await self._has_passed(topic, assumed.ends, offsets):
             return False
         log.warning(
-            "%s assumes that the new copy in %s is complete, because connect-tables does not describe its table. "
+            "%s assumes that the new snapshot in %s is complete, because connect-tables does not describe its table. "
             "If the source is still copying, readers miss rows until it has finished.",
             *(self._name, topic),
         )
@@ -130,4 +130,8 @@ def finished_offset(stored: int | None, commit: Commit) -> int:
 
 def awaited_copies(names: Sequence[str]) -> str:
     """Return the status text of a sink that waits for new snapshots of these tables, or "" if there are none."""
-    return f"the rest of the new copy of {', '.join(names)}, whose readers see the old rows until then" if names else ""
+    return (
+        f"the rest of the new snapshot of {', '.join(names)}, whose readers see the old rows until then"
+        if names
+        else ""
+    )

@@ -57,14 +57,14 @@ class GroupCluster:
     async def topics(self, keys: Collection[TopicPartitionKey]) -> dict[str, InputTopic]:
         """Describe the topics of assigned partitions."""
         consumer, cluster, found, self._remembered = self._consumer, self._client.cluster, {}, None
-        self.at.check()  # a successor has other topic ids
+        self.at.check()  # the new primary has other topic ids
         starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
         ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
         for topic, last in dict(sorted(keys)).items():
             topic_id = self._topic_id((topic, last))
             described, count = await describe_origin(cluster, topic_id), len((await cluster.topic(topic)).partitions)
             stored = await fetch_topic_commits(consumer, topic, count := max(count, last + 1))
-            if (await cluster.current_topic(topic)).topic_id != topic_id:  # its origin and commits went with it
+            if (await cluster.current_topic(topic)).topic_id != topic_id:  # its ancestry and commits went with it
                 raise _deleted(topic)
             ancestry = self._ancestries[topic] = described.ancestry(topic_id)
             commits, numbers = {n: Commit.of(*each) for n, each in stored.items()}, {n for t, n in keys if t == topic}

@@ -307,7 +307,7 @@ class SinkGroupInputs(SinkInputs):
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 raise TopicsChanged from error
             raise
-        self._cluster.at.check()  # a successor's records need its checkpoints
+        self._cluster.at.check()  # the new primary's records need its checkpoints
         await self._grown.check(batch.columns)
         return self.held.without_paused(batch)
 

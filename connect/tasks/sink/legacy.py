@@ -1,7 +1,7 @@
 """Converts the positions of sinks that have no path of timelines, or whose topic has not recorded its ancestry.
 
 Releases before 0.5.0 stored bare offsets in some destinations and in all commits. In the offsets topic, a sink had one
-entry for each topic, with its id. Release 0.5.0 added the ``history``, and a topic remembered only its last copy, as it
+entry for each topic, with its id. Release 0.5.0 added the ``history``, and a topic remembered only its parent, as it
 still does below feature level 7.
 """
 
@@ -20,7 +20,7 @@ WHOLE_TOPIC = -1
 
 
 def history_of(origin: TopicOrigin | None) -> str:
-    """Return ``Checkpoint.history`` for a topic with this origin."""
+    """Return ``Checkpoint.history`` for a topic with this parent."""
     return _history(origin.generation, *sum(origin.replaced, ())) if origin else "0"
 
 
@@ -103,7 +103,7 @@ def _by_commit(commit: Commit, stored: Checkpoint, replaced: Sequence[tuple[int,
     if replaced is not None:
         first, end = (*replaced[stored.partition :], (0, 0))[0]
         return first if first < end and (stored.history or (stored.offset <= end and confirmed <= first)) else ALL
-    # A commit is deleted with its topic, and no copy has it without the records before it.
+    # A commit is deleted with its topic, and no restored or mirrored topic has it without the records before it.
     if (last := commit.checkpoint) and (last.topic_id, last.history) == (stored.topic_id, stored.history):
         return commit.offset
     return confirmed if not stored.history and max(stored.offset, stored.partial_end) <= confirmed else None

@@ -22,8 +22,8 @@ TEXT = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`|/\*(?!!).*?\*/
 NAME = re.compile(r"`[^`]+`|[\w$]+")
 CASCADE = re.compile(r"\bON\s+(?:DELETE|UPDATE)\s+(?:CASCADE|SET\s+NULL)\b", re.IGNORECASE)
 REMEDY = (
-    'Set mysql_cascades = "ignore" if MySQL is 9.6 or later, if the copy has the same foreign keys, or if no row is '
-    "ever changed by a cascade."
+    'Set mysql_cascades = "ignore" if MySQL is 9.6 or later, if the destination has the same foreign keys, or if no '
+    "row is ever changed by a cascade."
 )
 
 

@@ -1,7 +1,7 @@
 """The positions of a sink task: it loads checkpoints, applies ``decision``, and passes new ones with each write.
 
 A commit is deleted with its topic, and loses its metadata in a seek. So where a destination stores bare offsets or
-record ids, the offsets topic has a checkpoint that says to which history they belong. Its own offset has no meaning.
+record ids, the offsets topic has a checkpoint that says to which timeline they belong. Its own offset has no meaning.
 
 Invariant: a task stores a changed checkpoint, and then commits, before it writes the first record of a partition.
 """
@@ -250,7 +250,7 @@ class SinkPositions:
             raise ConfigError(causes, hint=f"{hint} {self._sink.connector_name}")
 
     async def _store_changes(self, topic: InputTopic, begun: Mapping[TopicPartitionKey, _Position]) -> None:
-        """Store the checkpoints whose history, owner or offset has changed, even if no record follows."""
+        """Store the checkpoints whose timeline, owner or offset has changed, even if no record follows."""
         changed, is_empty = {}, not any(each.end for each in topic.logs.values())
         for key, position in begun.items() if self.is_stored else ():
             commit, stored, current = topic.commits.get(key[1], Commit()), position.stored, position.current

@@ -24,7 +24,7 @@ _STAYS = "What the destination has stays there."
 _TEXTS = {
     Rule.DRILL: (
         "a sink in a drill has written {where} to the destination, up to offset {reached}. Stop that sink, and remove "
-        "its records. Each drill needs a new copy of the destination.",
+        "its records. Each drill needs a new clone of the destination.",
         f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
     ),
     Rule.OTHER_TOPIC: (
@@ -130,7 +130,7 @@ def warnings(facts: Facts, decision: Decision) -> Iterator[str]:
     if rule in (Rule.NEW, Rule.RECREATED) and offset == log.start > 0:
         yield (
             f"it begins to read {own.topic}, whose first records were deleted. If it has a captured table, the first "
-            "copy is gone, and rows that were not written since are missing. Let its source copy the table again."
+            "snapshot is gone, and rows that were not written since are missing. Let its source copy the table again."
         )
 
 

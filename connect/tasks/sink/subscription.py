@@ -19,7 +19,7 @@ class SinkSubscription:
         self, client: Client, name: str, selection: TopicSelection, *, copies_empty_tables: bool = False
     ) -> None:
         self._client, self._selection, self._copies_empty_tables = client, selection, copies_empty_tables
-        self._registry = TableRegistry(client, f"{name} creates the copy of a table only at its first row")
+        self._registry = TableRegistry(client, f"{name} creates a table only at its first row")
         self._handled: dict[tuple[str, ...], CapturedTable] = {}
         self._uncopied: list[CapturedTable] = []
         self._topics: list[str] = []

@@ -72,7 +72,7 @@ class SinkInputs:
         raise NotImplementedError
 
     async def check(self, batch: Batch) -> None:
-        """Raise an error that blames a topic if no right copy can be made of it."""
+        """Raise an error that blames a topic if its records cannot be applied correctly."""
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """Commit the offsets up to which the sink has written."""

@@ -26,7 +26,7 @@ class Tolerance:
         after = f"{record.topic}:{record.partition}:{(record.offset or 0) + 1}"
         error = DestinationError(
             hide(
-                f"{name_of(record)} cannot be applied: {str(bad).removesuffix('.'):.200}. The copy would be "
+                f"{name_of(record)} cannot be applied: {str(bad).removesuffix('.'):.200}. The destination would be "
                 "outdated without it, so it is tried again until you remove the cause, or set errors.tolerance = all. "
                 f"To skip it, stop the sink, and run: ottla connect resolve {self._sink.connector_name} --to {after}"
             )

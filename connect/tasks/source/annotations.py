@@ -1,4 +1,4 @@
-"""What the runtime stores beside the positions of a source: its output topics, its origins, and why it has stopped.
+"""What is stored beside the positions of a source: its output topics, its source systems, and why it has stopped.
 
 An annotation is an entry of the connector in its offsets topic, and is written in the transaction of the positions:
 
@@ -36,8 +36,8 @@ class Output(msgspec.Struct, frozen=True, omit_defaults=True):
     epochs: tuple[int, ...] = ()  # for each partition, a leader epoch that no record of the source is later than
 
 
-class UnitOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What identifies the origin of a unit. Its subject is the unit's key, and all numbers are checksums."""
+class SourceSystem(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What identifies the source system of a unit. Its subject is the unit's key, and all numbers are checksums."""
 
     settings: int = 0  # of ``Source.origin_settings``
     position: int = 0  # to which ``fingerprint`` belongs
@@ -62,11 +62,11 @@ class Stop(msgspec.Struct, frozen=True):
     changes: list[tuple[Any, Any]] | None  # as in ``PositionStop``
 
 
-Annotation = Output | UnitOrigin | Recopies | Stop
+Annotation = Output | SourceSystem | Recopies | Stop
 AnnotationKey = tuple[type[Annotation], str]
 Annotations = dict[AnnotationKey, Annotation]
 AnnotationChanges = dict[AnnotationKey, Annotation | None]
-KINDS: dict[type[Annotation], str] = {Output: "output", UnitOrigin: "origin", Recopies: "recopies", Stop: "stop"}
+KINDS: dict[type[Annotation], str] = {Output: "output", SourceSystem: "origin", Recopies: "recopies", Stop: "stop"}
 STOP: AnnotationKey = Stop, ""
 
 

@@ -1,7 +1,7 @@
 """Decides whether a source may continue at its position. Pure functions; the reference has the same table.
 
-A position claims that the origin's records before it are in the topics. ``topic_change`` and ``origin_change`` find out
-what has become of either side, and ``decide`` looks up what the source does about it.
+A position claims that the source system's records before it are in the topics. ``topic_change`` and ``system_change``
+find out what has become of either side, and ``decide`` looks up what the source does about it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,11 +11,11 @@ from typing import NamedTuple
 from ottla.client.spi.origins import ALL, Ancestry, Timeline, TopicOrigin, ancestry_of
 
 from ...connector import Recovery
-from .annotations import Output, UnitOrigin
+from .annotations import Output, SourceSystem
 
 
 class Change(Enum):
-    """What has happened to a topic or an origin since a position was stored."""
+    """What has happened to a topic or a source system since a position was stored."""
 
     NONE = auto()
     OTHER_TOPIC = auto()
@@ -23,8 +23,8 @@ class Change(Enum):
     LOST_RECORDS = auto()
     GROWN = auto()
     OLDER_POSITION = auto()
-    OTHER_ORIGIN = auto()
-    DOUBTFUL_ORIGIN = auto()
+    OTHER_SYSTEM = auto()
+    DOUBTFUL_SYSTEM = auto()
 
 
 class Action(Enum):
@@ -64,8 +64,8 @@ RULES = (
     Rule(Change.GROWN, "snapshot", None, Action.RECOPY),
     Rule(Change.GROWN, None, None, Action.WARN),
     Rule(Change.OLDER_POSITION, None, None, Action.CONFIRM),
-    Rule(Change.OTHER_ORIGIN, None, None, Action.REREAD),
-    Rule(Change.DOUBTFUL_ORIGIN, None, None, Action.WARN),
+    Rule(Change.OTHER_SYSTEM, None, None, Action.REREAD),
+    Rule(Change.DOUBTFUL_SYSTEM, None, None, Action.WARN),
 )
 
 
@@ -105,8 +105,8 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
         return Change.GROWN
     # Positions that come from another cut than the topic are older than it, unless it ends where they do.
     own_cuts_ms = {each.cut_ms for each in _later(topic, output.timeline)}
-    copies = offsets.ancestry.after(output.offsets_timeline) or ()  # None if they were moved from another topic
-    if any(not (each.is_lossless or each.cut_ms in own_cuts_ms) for each in copies):
+    later = offsets.ancestry.after(output.offsets_timeline) or ()  # None if they were moved from another topic
+    if any(not (each.is_lossless or each.cut_ms in own_cuts_ms) for each in later):
         ends = enumerate(_valid_ends(output, topic, offsets))
         if any(valid > output.ends[number] + 1 for number, valid in ends):  # 1 for the commit marker
             return Change.OLDER_POSITION
@@ -132,23 +132,23 @@ def lost_offsets(output: Output, topic: TopicState, offsets: TopicState) -> dict
     return {number: range(valid, end) for number, (valid, end) in ends if valid < end}
 
 
-def origin_change(stored: UnitOrigin, found: UnitOrigin, *, has_known_record: bool = False) -> Change:
-    """Compare the origin in which a position was stored with the present one.
+def system_change(stored: SourceSystem, found: SourceSystem, *, has_known_record: bool = False) -> Change:
+    """Compare the source system in which a position was stored with the present one.
 
     ``has_known_record`` means that it still has the first or the last record that was read, apart from volatile fields.
     """
     if stored.position == found.position and None not in (stored.fingerprint, found.fingerprint):
-        return Change.NONE if stored.fingerprint == found.fingerprint else Change.OTHER_ORIGIN
+        return Change.NONE if stored.fingerprint == found.fingerprint else Change.OTHER_SYSTEM
     has_moved = stored.settings != found.settings
-    inconclusive = Change.DOUBTFUL_ORIGIN if has_moved else Change.NONE
+    inconclusive = Change.DOUBTFUL_SYSTEM if has_moved else Change.NONE
     if stored.first_records is None or found.first_records is None or has_known_record:
         return inconclusive
     if set(stored.first_records) & set(found.first_records):
         return Change.NONE
     if not found.first_records:
         # A change feed without a position begins at the present, so starting over could skip records.
-        return Change.DOUBTFUL_ORIGIN if stored.first_records and not stored.is_unstable else inconclusive
+        return Change.DOUBTFUL_SYSTEM if stored.first_records and not stored.is_unstable else inconclusive
     if not stored.first_records:  # nothing was read, so starting over repeats nothing
-        return Change.OTHER_ORIGIN if has_moved else Change.NONE
+        return Change.OTHER_SYSTEM if has_moved else Change.NONE
     # At the same address, updates and retention change the first records too.
-    return Change.OTHER_ORIGIN if has_moved and not stored.is_unstable else Change.DOUBTFUL_ORIGIN
+    return Change.OTHER_SYSTEM if has_moved and not stored.is_unstable else Change.DOUBTFUL_SYSTEM

@@ -1,6 +1,6 @@
 """Positions of a source that were stored without annotations, or without the timelines of its output topics.
 
-Below feature level 7, a topic remembers only its last copy. A position from before that one is converted here too.
+Below feature level 7, a topic remembers only its parent. A position from before that one is converted here too.
 """
 
 import re

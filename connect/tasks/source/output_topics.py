@@ -24,7 +24,7 @@ from ottla.client import OttlaError
 from ottla.client.spi.origins import Timeline
 
 from ...connector import Source, TransientSource, recovery_of, topic_setting
-from .annotations import AnnotationChanges, Output, Recopies, UnitOrigin, annotation_unit, checksum, of_kind
+from .annotations import AnnotationChanges, Output, Recopies, SourceSystem, annotation_unit, checksum, of_kind
 from .decision import Action, Change, TopicState, decide, lost_offsets, topic_change
 from .legacy import adopted_outputs, last_copy, named_topics, with_timelines
 from .offset_store import OffsetStore, Written
@@ -109,10 +109,12 @@ class OutputTopics:
         """Return the source partitions of the positions and annotations that belong to these topics."""
         writers = [self._outputs[topic].units for topic in topics]
         keys = [key for key in map(bytes.decode, positions) if any(it is None or key in it for it in writers)]
-        origins = [annotation_unit((UnitOrigin, key)) for key in keys if (UnitOrigin, key) in self._store.annotations]
+        systems = [
+            annotation_unit((SourceSystem, key)) for key in keys if (SourceSystem, key) in self._store.annotations
+        ]
         return [
             *(msgspec.json.decode(key)[1] for key in keys),
-            *origins,
+            *systems,
             *(annotation_unit((Output, it)) for it in topics),
         ]
 
@@ -203,7 +205,7 @@ class OutputTopics:
         }[change]
 
     def _warn(self, cause: str, *, has_gap: bool = True) -> None:
-        gone = "Its source system cannot send them again, unless it has kept them for a standby."
+        gone = "Its source system cannot send them again, unless it has kept them for a standby cluster."
         remedy = gone if self._recovery == "none" else RESET.format(self._name)
         log.warning("%s continues at its position, although %s.%s", self._name, cause, f" {remedy}" * has_gap)
 

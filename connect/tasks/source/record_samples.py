@@ -1,4 +1,4 @@
-"""Checksums of records, by which a source recognizes an origin that has no identity, such as an HTTP API."""
+"""Checksums of records, by which a source recognizes a source system that has no identity, such as an HTTP API."""
 
 import zlib
 from collections.abc import Collection, Iterator

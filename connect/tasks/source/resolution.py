@@ -1,7 +1,7 @@
 """Stops of a source whose position is no longer valid, and their resolution by `ottla connect resolve`.
 
-The command cannot reach the origin. So the task stores the cause, with the change of positions that resolves it, as an
-annotation. Each start deletes that annotation, and stores it again if the cause is still there.
+The command cannot reach the source system. So the task stores the cause, with the change of positions that resolves it,
+as an annotation. Each start deletes that annotation, and stores it again if the cause is still there.
 """
 
 from collections.abc import Sequence

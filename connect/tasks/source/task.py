@@ -17,8 +17,8 @@ Invariants:
 
 * Records, their dead letters and their positions are committed in one transaction. After a crash the source resumes
   from the last committed position, so it loses no record, and repeats none up to that position.
-* That transaction also names their topics (``output_topics``) and their origin (``unit_origins``).
-* ``confirm`` gets only committed positions, so the origin never discards data that is not in a topic.
+* That transaction also names their topics (``output_topics``) and their source system (``source_systems``).
+* ``confirm`` gets only committed positions, so the source system never discards data that is not in a topic.
 * The items of a unit are written in the order in which they were yielded.
 * The error of a reader is raised only after the items that it has yielded before are committed.
 * With ``errors.tolerance = none``, a bad record rolls the transaction back to the last position before it. The task
@@ -52,8 +52,8 @@ from .annotations import STOP
 from .offset_store import OffsetStore, Oversized, SourceOutputs
 from .output_topics import OutputTopics
 from .resolution import PositionStop, combined
+from .source_systems import SourceSystems
 from .transformed import Derived, DerivedRun, transformed
-from .unit_origins import UnitOrigins
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
 """A transaction is committed after COMMIT_S, or already after QUIET_COMMIT_S if no items are buffered."""
@@ -140,7 +140,7 @@ class SourceTask(BaseTask):
         self._outputs = OutputTopics(
             source, offset_store, name, has_transforms=transform is not UNCHANGED, routing=routing
         )
-        self._origins = UnitOrigins(source, name, origin_settings, self._threads)
+        self._systems = SourceSystems(source, name, origin_settings, self._threads)
         self._writers: defaultdict[str, set[bytes]] = defaultdict(set)  # the units of each topic in the transaction
 
     @property
@@ -150,7 +150,7 @@ class SourceTask(BaseTask):
         return is_reading and not self._has_work() and not self._is_open and self._quiet >= self._readers.keys()
 
     def _has_work(self) -> bool:
-        return bool(self._waiting or self._outputs.changes or self._origins.changes)
+        return bool(self._waiting or self._outputs.changes or self._systems.changes)
 
     async def run(self) -> None:
         """Read from the source and produce its records until cancelled. Raises what the source raises."""
@@ -216,7 +216,7 @@ class SourceTask(BaseTask):
             self._outputs.committed({})
         if outdated:
             positions = await store.positions()
-        self._origins.start(store.annotations)
+        self._systems.start(store.annotations)
         return positions
 
     async def _restore(self, positions: Mapping[bytes, Any]) -> dict[bytes, Any]:
@@ -342,15 +342,15 @@ class SourceTask(BaseTask):
                 return
 
     async def _resume_position(self, key: bytes, unit: Any) -> Any:
-        """Return the position for the next ``read``, which is None if the unit has another origin now."""
+        """Return the position for the next ``read``, which is None if the unit has another source system now."""
         position = self._positions.get(key)
         if position is not None and position == self._stored.get(key):
-            if not await self._origins.continues(key, unit, position, is_first=key in self._starting):
+            if not await self._systems.continues(key, unit, position, is_first=key in self._starting):
                 position = self._positions[key] = self._stored[key] = None
-            if self._origins.changes:
+            if self._systems.changes:
                 self._wakeup.set()
         if position is None:
-            self._origins.begin(key)
+            self._systems.begin(key)
         return position
 
     def _is_finished(self, key: bytes, has_records: bool) -> bool:
@@ -363,7 +363,7 @@ class SourceTask(BaseTask):
         has_records = isinstance(item, (Record, Bad)) or (not isinstance(item, Position) and len(item) > 0)
         if has_records:
             self._quiet.discard(key)
-            self._origins.observe(key, item)
+            self._systems.observe(key, item)
         self._waiting.append((unit, item))
         self._waiting_bytes += size_of(item)
         self._positions[key] = _position_after(item, self._positions.get(key))
@@ -440,10 +440,10 @@ class SourceTask(BaseTask):
                     break
                 await self._wait(until_s - loop.time())
             annotations = await self._outputs.annotate(await outputs.written(), self._writers)
-            outputs.annotate(annotations | await self._origins.annotate(reached))
+            outputs.annotate(annotations | await self._systems.annotate(reached))
             self._store_positions(outputs, reached)
             await outputs.drain()
-        # The transaction is committed. Only now may records be counted, and the origin discard them.
+        # The transaction is committed. Only now may records be counted, and the source system discard them.
         self._outputs.committed(annotations)
         self.records += self._sent
         for bad in self._uncommitted_dead_letters:
@@ -590,7 +590,7 @@ class SourceTask(BaseTask):
             raise Bad(record, f"the record has no key, and {record.topic} is compacted")
 
     def _is_change(self, topic: str) -> bool:
-        """Whether a record of this topic before transforms replaces a row in the copies of its table."""
+        """Whether a record of this topic before transforms replaces a row in the destinations of its table."""
         if self._source.gap_recovery == "snapshot":  # all its tables have keys, also those that await a repair
             return True
         return (topics := self._source.capture_topics) is not None and topics.has_keyed_table(topic)
@@ -620,9 +620,9 @@ def _unwritten_change(bad: Bad) -> ConfigError:
             "also frame.bytes.max of the nodes, or leave the large column out"
         )
     return ConfigError(
-        hide(f"{origin_of(bad)} cannot be written, and copies of its table need it: {str(bad).removesuffix('.')}."),
+        hide(f"{origin_of(bad)} cannot be written, and the sinks of its table need it: {str(bad).removesuffix('.')}."),
         hint=f"{remedy}. The source continues with this record when you start it again. To make a dead letter of it, "
-        'so that copies keep an outdated row, set errors.tolerance = "all".',
+        'so that sinks keep an outdated row, set errors.tolerance = "all".',
     )
 
 

@@ -156,7 +156,7 @@ async def test_a_topic_that_expires_is_reported_and_not_altered(client, name, tm
     assert len(await latest(client, name)) == 1
     assert f"The first records of {name} were deleted" in caplog.text
     await drain(client, of(name, Appending()))
-    assert "the first copy is gone" in caplog.text
+    assert "the first snapshot is gone" in caplog.text
 
 
 @pytest.mark.slow
@@ -213,7 +213,7 @@ async def supervised(client, source):
 async def test_a_change_that_cannot_be_written_stops_its_source(client, name, tmp_path):
     await client.admin.create_topic(name, config={"max.message.bytes": 5_000})
     source = sqlite_source(name, tmp_path / "db", name, documents("PRIMARY KEY", 20_000))
-    with pytest.raises(ConfigError, match="copies of its table need it: the record has 20") as stop:
+    with pytest.raises(ConfigError, match="the sinks of its table need it: the record has 20") as stop:
         await supervised(client, source)
     assert f"ottla topic set {name} max.message.bytes=" in stop.value.hint
     assert 3 not in await ids(client, name)
@@ -248,7 +248,7 @@ async def test_a_stream_of_a_tap_is_compacted(client, name, tmp_path, caplog):
     messages += [{"type": "RECORD", "record": {"id": key}} for key in (1, 2, None)]
     (tmp_path / "out").write_text("".join(json.dumps(message | {"stream": name}) + "\n" for message in messages))
     settings = {"use": "singer-tap", "command": f"sh -c 'cat {tmp_path}/out'"}
-    with pytest.raises(ConfigError, match="copies of its table need it: the record has no key"):
+    with pytest.raises(ConfigError, match="the sinks of its table need it: the record has no key"):
         await drain(client, check_connector(name, settings))
     await drain(client, check_connector(name, settings | {"errors.tolerance": "all"}))
     assert await dead(client, name) == [b'{"id":null}']

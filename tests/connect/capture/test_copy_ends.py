@@ -108,4 +108,4 @@ async def test_without_a_description_a_pause_ends_the_copy_with_a_warning(client
     await send(client, name, b"a topic that never pauses")
     now_s += copy_ends.UNKNOWN_MAX_S
     assert await is_complete(client, name, 5, {0: 2}, ends)
-    assert "assumes that the new copy" in caplog.text
+    assert "assumes that the new snapshot" in caplog.text

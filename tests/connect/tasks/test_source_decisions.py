@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from ottla.client.spi.origins import Descent, TopicOrigin
 from ottla.connect import Record, Source
 from ottla.connect.tasks.encoding import position_of
-from ottla.connect.tasks.source import decision, unit_origins
-from ottla.connect.tasks.source.annotations import Output, UnitOrigin, annotation_value
-from ottla.connect.tasks.source.decision import Action, Change, TopicState, origin_change, topic_change
+from ottla.connect.tasks.source import decision, source_systems
+from ottla.connect.tasks.source.annotations import Output, SourceSystem, annotation_value
+from ottla.connect.tasks.source.decision import Action, Change, TopicState, system_change, topic_change
 from ottla.connect.tasks.source.legacy import with_timelines
 from ottla.connect.tasks.source.resolution import PositionStop
 from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
@@ -22,7 +22,7 @@ from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
 
 @pytest.fixture(autouse=True)
 def no_pause(monkeypatch):
-    monkeypatch.setattr(unit_origins, "SETTLE_S", 0)
+    monkeypatch.setattr(source_systems, "SETTLE_S", 0)
 
 
 class Story(Source):
@@ -212,14 +212,14 @@ async def test_a_source_stops_if_a_new_leader_lacks_its_records(monkeypatch):
 @pytest.mark.parametrize(
     ("found", "change"),
     [
-        (UnitOrigin(2, first_records=(8, 9)), Change.NONE),
-        (UnitOrigin(2, first_records=(9,)), Change.OTHER_ORIGIN),
-        (UnitOrigin(2), Change.DOUBTFUL_ORIGIN),
-        (UnitOrigin(1, position=4, fingerprint=6), Change.NONE),  # edited, or advanced by an earlier release
+        (SourceSystem(2, first_records=(8, 9)), Change.NONE),
+        (SourceSystem(2, first_records=(9,)), Change.OTHER_SYSTEM),
+        (SourceSystem(2), Change.DOUBTFUL_SYSTEM),
+        (SourceSystem(1, position=4, fingerprint=6), Change.NONE),  # edited, or advanced by an earlier release
     ],
 )
 def test_origins(found, change):
-    assert origin_change(UnitOrigin(1, 3, 5, (7, 8)), found) is change
+    assert system_change(SourceSystem(1, 3, 5, (7, 8)), found) is change
 
 
 class Api(Source):
@@ -253,8 +253,8 @@ VOLATILE = {"clock": itertools.count()}
 async def test_only_another_origin_is_read_again(first, steps, caplog, monkeypatch):
     api, store = Api(), MemoryOffsetStore()
     monkeypatch.setattr(
-        "ottla.connect.tasks.source.task.UnitOrigins",
-        lambda source, name, _, threads: unit_origins.UnitOrigins(source, name, api.url, threads),
+        "ottla.connect.tasks.source.task.SourceSystems",
+        lambda source, name, _, threads: source_systems.SourceSystems(source, name, api.url, threads),
     )
     for changes, expected in [(first, "rereads"), *steps]:
         vars(api).update(changes)

@@ -337,8 +337,8 @@ async def test_cutover_moves_each_group_that_it_can(kafka, ottla_cluster, tmp_pa
         done = await asyncio.to_thread(ottla, "connect", "cutover", str(file), "--yes", "--servers", servers)
         assert done.returncode != 0
         for line in (
-            "ahead was not moved: ahead is at offset 4 of c.late-0, and the copy at 3",
-            "mixed was not moved: the copy of c.mixed-0 differs",
+            "ahead was not moved: ahead is at offset 4 of c.late-0, and the target topic at 3",
+            "mixed was not moved: the target partition c.mixed-0 differs",
             "below has not read the offsets 0 to 1 of c.trimmed-0",
             "c.late-0 is copied only up to offset 3 of 4",
             "ottla topic set c.paid message.timestamp.type=LogAppendTime",
@@ -394,7 +394,11 @@ async def test_cutover_of_other_workers_skips_no_record_for_those_of_another_pro
                 await other.send(topic, b"new", b"new")
     arguments = "connect", "cutover", str(file), "--yes", "--workers", "blue", "--servers", servers
     done = await asyncio.to_thread(ottla, *arguments)
-    for line in ("the copy of f.compact-0 differs", "the copy of f.end-0 differs", "f.clean-0 resumes at 1"):
+    for line in (
+        "the target partition f.compact-0 differs",
+        "the target partition f.end-0 differs",
+        "f.clean-0 resumes at 1",
+    ):
         assert line in done.stderr
 
 

@@ -133,7 +133,7 @@ async def test_a_complete_move_names_what_only_a_mirror_brings(move, caplog):
     assert "old has reached the end of all its topics" in output
     assert "ottla topic set stamped message.timestamp.type=LogAppendTime" in output
     assert "deleted old records of orders. The source does not follow DeleteRecords" in output
-    assert not re.search("hidden|were compared|exact copy without: ottla topic set orders", output)
+    assert not re.search("hidden|were compared|from Kafka's without: ottla topic set orders", output)
 
 
 async def test_a_repeated_cutover_rewinds_no_group(move):
@@ -215,7 +215,7 @@ async def test_a_group_does_not_skip_the_records_of_an_early_producer(move, conf
     await send(move.old, "orders", "cd")
     await move.commit("billing", "orders", len(before) + 2)
     await move.copy()
-    assert "the copy of orders-0 differs" in await move.cutover(fails=True)
+    assert "the target partition orders-0 differs" in await move.cutover(fails=True)
     assert await move.groups() == []
 
 
@@ -283,7 +283,7 @@ async def test_a_changed_setting_and_the_records_that_it_has_cost_are_named(move
     await move.new.admin.delete_records("books", {0: 2})
     output = await move.cutover()
     assert command in output
-    assert "The copy of books-0 lacks at least 2 of Kafka's records" in output
+    assert "The target partition books-0 lacks at least 2 of Kafka's records" in output
 
 
 @pytest.mark.parametrize("config", [None, COMPACTED], ids=["plain", "compacted"])
@@ -352,7 +352,7 @@ async def test_a_tombstone_that_was_removed_meanwhile_stops_the_source(move, cap
     move.configure("skip_deleted = true")
     await move.copy()
     assert "may have removed tombstones" in caplog.text
-    assert "The copy of users-0 has records that Kafka does not have" in await move.cutover()
+    assert "The target partition users-0 has records that Kafka does not have" in await move.cutover()
 
 
 async def test_a_gap_is_no_tombstone_if_the_source_had_caught_up_within_the_retention(move):

@@ -172,7 +172,7 @@ async def test_a_copy_is_published_although_its_source_dies_before_the_report(sy
             if cause == "reset":
                 await forget_positions(client, table)
             source.start()
-            await polling.until(lambda: sink.task and "new copy of t" in sink.task.progress.waiting)
+            await polling.until(lambda: sink.task and "new snapshot of t" in sink.task.progress.waiting)
             await polling.until(lambda: source.task and source.task.is_idle)
             await source.stop()
         assert rows() == [(1,), (2,)]

@@ -1,7 +1,7 @@
-"""Tracks the origin of each unit of a source, so that a position is never applied to another one. See ``decision``.
+"""Tracks the source system of each unit, so that a position is never applied to another one. See ``decision``.
 
 The evidence is, from strong to weak, ``Source.origin_fingerprint``, the unit's first records, and the settings that
-name the origin. The fingerprint is compared before each ``read``, and the others before the first one of a run.
+name the source system. The fingerprint is compared before each ``read``, and the others before the first one of a run.
 """
 
 import asyncio
@@ -20,8 +20,8 @@ from ...model import CaughtUp, Record, Waiting
 from ...secrets import Secret
 from ...settings import settings_of
 from ..calls import call, iterate
-from .annotations import AnnotationChanges, Annotations, UnitOrigin, checksum, of_kind
-from .decision import Action, Change, decide, origin_change
+from .annotations import AnnotationChanges, Annotations, SourceSystem, checksum, of_kind
+from .decision import Action, Change, decide, system_change
 from .offset_store import position_text
 from .output_topics import RESET
 from .record_samples import field_checksums, is_same_record, last_value, values_in, volatile_fields
@@ -29,14 +29,14 @@ from .record_samples import field_checksums, is_same_record, last_value, values_
 log = logging.getLogger("ottla.connect")
 
 FIRST_RECORDS = 20
-NO_RECORDS = UnitOrigin(first_records=())
+NO_RECORDS = SourceSystem(first_records=())
 SAMPLE_S = 60.0
 SETTLE_S = 1.0
-"""The pause before an origin that differs is read again. A rewrite of a file ends in it, and a fetch time advances."""
+"""The pause before a source system that differs is read again. A rewrite of a file ends in it, and time advances."""
 
 
 def settings_checksum(source: Source) -> int:
-    """Return a checksum of the settings that name a source's origin, or 0. Their secrets should be unresolved."""
+    """Return a checksum of the settings that name the source system, or 0. Their secrets should be unresolved."""
     names = source.origin_settings
     if names is None:
         names = [name for name in settings_of(type(source)) if name != "topic" and name in vars(source)]
@@ -46,13 +46,13 @@ def settings_checksum(source: Source) -> int:
     return checksum(addresses) if addresses else 0
 
 
-class UnitOrigins:
-    """The origins of the units in one run of a source task. Units are named by ``unit_key("", unit)``."""
+class SourceSystems:
+    """The source systems of the units in one run of a source task. Units are named by ``unit_key("", unit)``."""
 
     def __init__(self, source: Source, name: str, settings: int, threads: ThreadPoolExecutor) -> None:
         self._source, self._name, self._settings, self._threads = source, name, settings, threads
-        self._stored: dict[str, UnitOrigin] = {}
-        self._first: dict[bytes, UnitOrigin] = {}  # the first records of the units that this run has read from there
+        self._stored: dict[str, SourceSystem] = {}
+        self._first: dict[bytes, SourceSystem] = {}  # the first records of the units that this run has read from there
         self._last: dict[bytes, Any] = {}  # each unit's last item with records, until a transaction stores it
         # The default fingerprint takes a position for a byte offset. It is one only if it grows faster than a count.
         self._is_guessed = type(source).origin_fingerprint is Source.origin_fingerprint
@@ -61,7 +61,7 @@ class UnitOrigins:
         self.changes: AnnotationChanges = {}  # for the next transaction
 
     def start(self, annotations: Annotations) -> None:
-        self._stored = of_kind(annotations, UnitOrigin)
+        self._stored = of_kind(annotations, SourceSystem)
 
     async def continues(self, key: bytes, unit: Any, position: Any, *, is_first: bool) -> bool:
         """Return whether a unit may be read from its committed position. If not, it is read from the beginning."""
@@ -79,21 +79,21 @@ class UnitOrigins:
         if is_first and self._source.compares_first_records:
             found, is_known = await self._compared(unit, stored, found)
         if stored is not None:
-            action = decide(origin_change(stored, found, has_known_record=is_known), recovery_of(self._source))
+            action = decide(system_change(stored, found, has_known_record=is_known), recovery_of(self._source))
             if action is Action.REREAD:
                 what = position_text(unit) or "its source system"
                 log.warning("%s reads %s from the beginning: it is not the one of its position.", self._name, what)
                 del self._stored[subject]
-                self.changes.pop((UnitOrigin, subject), None)
+                self.changes.pop((SourceSystem, subject), None)
                 return False
             found = self._kept(stored, found, action)
         if found.first_records == ():
             self._first.setdefault(key, NO_RECORDS)
-        if found != (stored or UnitOrigin()):
-            self.changes[UnitOrigin, subject] = self._stored[subject] = found
+        if found != (stored or SourceSystem()):
+            self.changes[SourceSystem, subject] = self._stored[subject] = found
         return True
 
-    def _kept(self, stored: UnitOrigin, found: UnitOrigin, action: Action) -> UnitOrigin:
+    def _kept(self, stored: SourceSystem, found: SourceSystem, action: Action) -> SourceSystem:
         """Return the annotation of a unit that continues at its position."""
         if action is Action.WARN:
             has_moved = stored.settings != found.settings
@@ -108,29 +108,31 @@ class UnitOrigins:
             text = "%s continues at its position, although its source system may be another one: %s. %s"
             log.warning(text, self._name, cause, RESET.format(self._name))
 
-    async def _identified(self, unit: Any, position: Any, stored: UnitOrigin | None, *, is_stored: bool) -> UnitOrigin:
-        origin = replace(stored or UnitOrigin(), settings=self._settings, position=0, fingerprint=None)
+    async def _identified(
+        self, unit: Any, position: Any, stored: SourceSystem | None, *, is_stored: bool
+    ) -> SourceSystem:
+        system = replace(stored or SourceSystem(), settings=self._settings, position=0, fingerprint=None)
         if self._is_guessed and not (is_stored and stored is not None and stored.fingerprint is not None):
-            return origin
+            return system
         fingerprint = await call(self._source.origin_fingerprint, unit, position)
         if fingerprint is None:
-            return origin
-        if fingerprint == "" and not (is_stored and stored is not None):  # the origin lacks that position
-            return origin
-        return replace(origin, position=checksum(position), fingerprint=checksum(fingerprint))
+            return system
+        if fingerprint == "" and not (is_stored and stored is not None):  # the source system lacks that position
+            return system
+        return replace(system, position=checksum(position), fingerprint=checksum(fingerprint))
 
-    async def _compared(self, unit: Any, stored: UnitOrigin | None, found: UnitOrigin) -> tuple[UnitOrigin, bool]:
-        """Return ``found`` with the unit's first records, and ``has_known_record`` for ``origin_change``."""
+    async def _compared(self, unit: Any, stored: SourceSystem | None, found: SourceSystem) -> tuple[SourceSystem, bool]:
+        """Return ``found`` with the unit's first records, and ``has_known_record`` for ``system_change``."""
         values = await self._sampled(unit)
         if values is None or (stored is None and not values):  # an earlier release may have read some
-            return _with_first(found, UnitOrigin()), False
+            return _with_first(found, SourceSystem()), False
         found = _with_first(found, _extended(NO_RECORDS, values))
-        if not values or stored is None or origin_change(stored, found) is Change.NONE:
+        if not values or stored is None or system_change(stored, found) is Change.NONE:
             return found, False
         return found, found.fingerprint is None and await self._has_known_record(unit, stored, values[0])
 
     async def _sampled(self, unit: Any) -> list[bytes] | None:
-        """Return the values of a unit's first records, or None if the origin does not serve them."""
+        """Return the values of a unit's first records, or None if the source system does not serve them."""
         found: list[bytes] = []
         try:
             async with asyncio.timeout(SAMPLE_S), aclosing(iterate(self._source.sample, self._threads, unit)) as items:
@@ -140,12 +142,12 @@ class UnitOrigins:
                         return found or None
                     if len(found) == FIRST_RECORDS or isinstance(item, CaughtUp):
                         break
-        except Exception as error:  # an origin may refuse to start over, and still serve the position
+        except Exception as error:  # a source system may refuse to start over, and still serve the position
             log.warning("%s cannot check that its source system is the same: %r", self._name, error)
             return found or None
         return found
 
-    async def _has_known_record(self, unit: Any, stored: UnitOrigin, first: bytes) -> bool:
+    async def _has_known_record(self, unit: Any, stored: SourceSystem, first: bytes) -> bool:
         """Read a unit once more, and look for the first or last stored record, apart from volatile fields.
 
         New settings may have moved the beginning, such as a start date, so all records are searched then.
@@ -194,22 +196,22 @@ class UnitOrigins:
         """Return what a transaction must store with these units and positions."""
         for key, (unit, position) in reached.items():
             stored = self._stored.get(subject := key.decode())
-            origin = await self._identified(unit, position, stored, is_stored=False)
+            system = await self._identified(unit, position, stored, is_stored=False)
             if key in self._first:
-                origin = _with_first(origin, self._first[key])
+                system = _with_first(system, self._first[key])
             if (last := last_value(self._last.pop(key, None))) is not None:
-                origin = replace(origin, last_fields=field_checksums(last))
-            if origin != (stored or UnitOrigin()):
-                self.changes[UnitOrigin, subject] = self._stored[subject] = origin
+                system = replace(system, last_fields=field_checksums(last))
+            if system != (stored or SourceSystem()):
+                self.changes[SourceSystem, subject] = self._stored[subject] = system
         changes, self.changes = self.changes, {}
         return changes
 
 
-def _extended(sample: UnitOrigin, values: list[bytes]) -> UnitOrigin:
+def _extended(sample: SourceSystem, values: list[bytes]) -> SourceSystem:
     if values and not sample.first_records:
         sample = replace(sample, first_fields=field_checksums(values[0]))
     return replace(sample, first_records=(*(sample.first_records or ()), *map(zlib.crc32, values)))
 
 
-def _with_first(origin: UnitOrigin, sample: UnitOrigin) -> UnitOrigin:
-    return replace(origin, first_records=sample.first_records, first_fields=sample.first_fields)
+def _with_first(system: SourceSystem, sample: SourceSystem) -> SourceSystem:
+    return replace(system, first_records=sample.first_records, first_fields=sample.first_fields)
