@@ -82,12 +82,14 @@ def test_files_are_copied_through_a_topic_though_the_process_dies(
 
 
 def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster, configuration: Path) -> None:
-    configuration.write_text(CONFIGURATION.format(directory=configuration.parent).replace("lines", "large"))
+    configuration.write_text(
+        CONFIGURATION.format(directory=configuration.parent).replace("lines", "large").replace("[logs]", "[large]")
+    )
     (configuration.parent / "in" / "a.log").write_text("one\n" + "x" * 2_000_000 + "\ntwo\n")
     process = start(configuration, servers)
     try:
         wait_for(configuration.parent / "out" / "large-0.txt", "ONE\nTWO\n")
-        with sync.connect(servers.servers) as client, client.consumer("dlq.connect-logs") as consumer:
+        with sync.connect(servers.servers) as client, client.consumer("dlq.connect-large") as consumer:
             dead_letter = next(iter(consumer))
     finally:
         process.terminate()
