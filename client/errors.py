@@ -172,7 +172,8 @@ _HINTS: dict[Reason | None, str] = {
     Reason.TLS_REQUIRED: "Give ca: the file with the certificate of the cluster's CA.",
     Reason.UNTRUSTED_CA: "Give ca: the file with the certificate of the cluster's CA.",
     Reason.TLS_UNAVAILABLE: (
-        "Leave ca out, or let the cluster answer TLS: ottla secure. "
+        "A node that is starting answers TLS once it has joined its cluster. "
+        "Otherwise leave ca out, or let the cluster answer TLS: ottla secure. "
         "A saved login for this address also requires TLS. To remove it: ottla logout HOST:PORT"
     ),
     Reason.WRONG_HOST_NAME: "Use a name that the certificate has, or add this one to the node's tls.names.",
