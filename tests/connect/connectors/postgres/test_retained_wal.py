@@ -27,4 +27,4 @@ def test_the_slot_lags_until_the_standby_has_the_changes_or_the_bound_is_reached
     for lsn in (100, 200, 300, 400):
         retained.add(lsn)
     assert retained.confirmable() == expected
-    assert caplog.text.count("a failover now would need a new snapshot") == (bytes_max == 150)
+    assert caplog.text.count("a failover now needs a snapshot") == (bytes_max == 150)
