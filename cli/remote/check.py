@@ -178,7 +178,7 @@ class _Checker:
             elif name.number >= pointer.next_number:
                 problem = "a former leader has left it" if name.leader_epoch < state.leader_epoch else None
                 if marker_of(topic_folder(self._cluster_id, key.topic_id)) in self._note_names:
-                    problem = "its topic has diverged, so it may have records of a diverged log"
+                    problem = "its topic has diverged, so it may have records that the log does not have"
             elif name.number < pointer.deleted_number:
                 problem = "it has expired, and was not deleted"
             elif name.number < pointer.kept_number:

@@ -157,7 +157,7 @@ def test_a_drill_works_with_a_copy_of_the_database_and_leaves_the_original_alone
     async def steps(it):
         await it.b.drill()
         mistaken = it.relay(it.b)
-        await it.said("a copy of the database")
+        await it.said("a clone of the database")
         await it.order(it.a)
         mistaken.kill()
         copy = Shop(shutil.copy(it.shop.path, it.shop.path.with_name("copy.db")))

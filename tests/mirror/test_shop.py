@@ -221,7 +221,7 @@ class Shop(AsyncExitStack):
             await self.command(self.b, "mirror", "drill", "-y")
             wrong = self.write("mistaken.toml", RELAY + CONNECTORS.partition("[report]")[0])
             mistaken = self.start("mistaken", [self.b], OTTLA, "connect", "run", wrong)
-            await until(lambda: self.log("mistaken").count("a copy of the database") >= 2, interval_s=0.5)
+            await until(lambda: self.log("mistaken").count("a clone of the database") >= 2, interval_s=0.5)
             end(mistaken)
         with server(copy_of=postgres) as copy:
             copy.run("pg_ctl", "promote")

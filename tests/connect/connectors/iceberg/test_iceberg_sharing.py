@@ -183,7 +183,7 @@ async def test_a_sink_on_a_copy_of_the_lake_touches_nothing_of_the_original(lake
     if is_released:
         as_released(lake)
     copy, before = shutil.copytree(lake.directory, lake.directory.with_name("test")), contents(lake.directory)
-    with pytest.raises(ConfigError, match="seems to be a copy"):
+    with pytest.raises(ConfigError, match="seems to be a clone"):
         await lake.sink(warehouse=str(copy)).write(lake.batch({"id": 1}))
     assert contents(lake.directory) == before
 
@@ -194,7 +194,7 @@ async def test_a_catalog_that_has_moved_needs_the_setting_once(lake):
         f"sqlite:///{shutil.copy(lake.directory / 'catalog.db', lake.directory / 'b.db')}",
         lake.batch({"id": 1}),
     )
-    with pytest.raises(ConfigError, match="seems to be a copy") as raised:
+    with pytest.raises(ConfigError, match="seems to be a clone") as raised:
         await lake.sink(catalog=moved).write(batch)
     await lake.sink(catalog=moved, moved_from=json.loads(raised.value.hint.rpartition(" = ")[2][:-1])).write(batch)
     assert await lake.sink(catalog=moved).write(lake.batch({"id": 2})) == {("t", 0): 3}
