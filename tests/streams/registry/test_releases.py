@@ -41,7 +41,7 @@ async def test_two_releases_share_the_work(
             await producer.send(topic, 1, key="a")
         first = asyncio.create_task(ApplicationWorker(old, ",".join(servers), None, str(tmp_path)).run())
         await until_registered(client, old, 1, 2)
-        with caplog.at_level(logging.WARNING):
+        with caplog.at_level(logging.INFO, "ottla.streams"):
             second = asyncio.create_task(ApplicationWorker(new, ",".join(servers), None, str(tmp_path)).run())
             entries = await until_registered(client, old, 2, 4)
         for entry in entries:
