@@ -257,7 +257,9 @@ class SimulatedArena:
         met = not storage.has_faults
         storage.forgive()
         await asyncio.sleep(0.5)
-        if len(member.ends) > ends:  # only a node that has exited can be started again
+        # A node whose logs have failed stops at its next periodic flush. Only after its exit can it be started again.
+        parts = member.node and member.node.components
+        if len(member.ends) > ends or (parts and parts.logs.failed):
             await self._cluster.until(lambda: member.process != process, "stopped after a failed sync")
         self._cluster.excused.discard(host)
         return self._count("fsync-eio", met)
