@@ -57,6 +57,13 @@ def _search_after_deletion(kind, request, ottla, kafka):
     return kind == "search by time that Kafka misses"
 
 
+def _stable_below_start(kind, request, ottla, kafka):
+    if kind == "list offsets" and ottla | {"offset": None} == kafka | {"offset": None}:
+        is_stable = request[2]["isolation_level"] == 1 and request[2]["topics"][0]["partitions"][0]["timestamp"] == -1
+        return is_stable and 0 <= kafka["offset"] < ottla["offset"] == request[1]
+    return kind == "fetch, last_stable_offset" and 0 <= kafka < ottla == request[1]
+
+
 def _later_partition(kind, request, ottla, kafka):
     return kind == "batches of a later partition" and ottla[: len(kafka)] == kafka
 
@@ -94,6 +101,7 @@ KNOWN = {
     "keeps the records' own timestamps if a producer has set the bit for log append time": _append_time_bit,
     "It leaves header names that are not UTF-8 as they are": _header_name,
     "After DeleteRecords, a search by time also finds records in later segments": _search_after_deletion,
+    "The last stable offset is never below the log start offset.": _stable_below_start,
     "The response to a duplicate batch has a log append time only in topics with `LogAppendTime`.": _duplicate,
     "A negative byte limit counts as 0.": _negative_limit,
     "Every partition of a Fetch may return one batch above its own limit": _later_partition,

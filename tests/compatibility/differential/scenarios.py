@@ -86,10 +86,10 @@ def fetched(broker, response):
     return response
 
 
-def compare_fetch(pair, kind, version, request):
+def compare_fetch(pair, kind, version, request, log_start=0):
     """Compare the fields of a Fetch one by one, so that a known difference of one hides no other."""
     responses = [broker.ask_when_ready(ApiKey.FETCH, version, request) for broker in pair.brokers]
-    context = ("FETCH", version, request)
+    context = (version, log_start, request)
     if CLOSED in responses:
         return pair.compare(kind, context, *responses)
     ours, theirs = map(fetched, pair.brokers, responses)
@@ -285,7 +285,7 @@ def reads(pair, *, transactions=False):
     start = 0
     for _ in range(2):
         for _ in range(120):
-            _fetch(pair, topic, end)
+            _fetch(pair, topic, start, end)
             timestamp = rng.choice((rng.choice(times) + rng.randint(-1, 1),) * 4 + (-1, -2, -3, -4, -5, -9, 0, 2**62))
             request = offsets_request(
                 rng.choice((topic,) * 30 + ("missing",)),
@@ -316,7 +316,7 @@ def _list_offsets(pair, topic, start, request):
     pair.compare("list offsets", (version, start, request), ours, theirs)
 
 
-def _fetch(pair, topic, end):
+def _fetch(pair, topic, start, end):
     rng = pair.rng
     first = {
         "partition": rng.choice((0,) * 30 + (2, -1)),
@@ -337,7 +337,7 @@ def _fetch(pair, topic, end):
         session_id=session,
         session_epoch=epoch,
     )
-    compare_fetch(pair, "fetch", pair.version(ApiKey.FETCH), request)
+    compare_fetch(pair, "fetch", pair.version(ApiKey.FETCH), request, start)
 
 
 def transactional_reads(pair):
