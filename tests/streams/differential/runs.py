@@ -1,6 +1,7 @@
 """Runs a program in ways that must not change its results, and compares these with their definition."""
 
 import asyncio
+import itertools
 import logging
 from collections import Counter
 from dataclasses import dataclass
@@ -76,15 +77,18 @@ def _wait_until(world: World, time_ms: int) -> None:
     world._loop.run_until_complete(asyncio.sleep((time_ms - world.now_ms) / 1000))
 
 
-def _send(world: World, program: Program, topic: str, row: Row, **options: Any) -> None:
-    world.send(topic, row.value, key=row.key, timestamp_ms=None if program.has_own_times else row.time_ms, **options)
+def _send(world: World, program: Program, topic: str, row: Row) -> None:
+    world.send(topic, row.value, key=row.key, timestamp_ms=None if program.has_own_times else row.time_ms)
 
 
 def _end_history(world: World, program: Program, topics: list[str]) -> None:
     time_ms = START_MS + 9 * DAY_MS
     for topic in sorted({"left", "right"}.intersection(topics)):
         for number in range(program.partitions):
-            _send(world, program, topic, Row(time_ms, "end", functions.event(functions.END, time_ms)), partition=number)
+            # One key in all partitions would look like mixed partitioners, if an input had no other key yet.
+            keys = (f"end {each}" for each in itertools.count())
+            key = next(key for key in keys if partition_for_key(key.encode(), program.partitions) == number)
+            _send(world, program, topic, Row(time_ms, key, functions.event(functions.END, time_ms)))
 
 
 def comparable(program: Program, rows: list[Row]) -> Any:
