@@ -219,7 +219,7 @@ class _Member:
         use the generation's number again (decision 0012).
         """
         assert self._consumer is not None
-        who, membership = self._identity(), self._consumer._membership
+        who, membership = self._identity(), self._consumer._membership._member
         epoch = membership._owned_in if isinstance(membership, ClassicMembership) else who.epoch
         return {"epoch": epoch, "member": who.member_id}
 
