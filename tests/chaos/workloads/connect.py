@@ -29,6 +29,7 @@ class ConnectWorkload(CopyWorkload):
     name = "connect"
     names: ClassVar[tuple[str, ...]] = ("sources", "sinks")
     overlaps = False  # a source that is replaced stops
+    not_kinds = ("last-epochs",)  # that fences each producer, as a replacement does
     topics: ClassVar[tuple[str, ...]] = ORIGINS
 
     def __init__(self, stage: Stage) -> None:
