@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.registry import CACHE, WORD_COUNT
+from tests.age.aged_programs import site_in
 from tests.helpers.fake_clock import DAY_S
 
-from .aged_programs import site_in
+from .registry import CACHE, WORD_COUNT
 
 pytestmark = [
     pytest.mark.real_system,
