@@ -320,7 +320,7 @@ def test_a_copy_deletes_no_part_of_the_original(later: int, mistake: str) -> Non
         await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})
         assert [topic for topic, _ in await diverged_topics(t.client)] == ["t"]
         assert "ottla remote resume t" in (await problems(t))[0]
-        assert "a diverged log" in (await check_store(t.client, False)).findings[-1].problem
+        assert "has diverged" in (await check_store(t.client, False)).findings[-1].problem
         await (t.client.admin.delete_records("t", {0: 25}) if mistake == "trim" else t.client.admin.delete_topic("t"))
         await restart_all(t)
         await asyncio.sleep(GRACE_S + DAY_S)
