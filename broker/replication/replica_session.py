@@ -257,6 +257,10 @@ class ReplicaSession:
         entry.fetch = fetch
         log_start = None if fetch.log_start_offset is None else Offset(fetch.log_start_offset)
         self._continue(entry, Offset(fetch.fetch_offset), log_start, acknowledges)
+        # A follower that has missed a trim, but no record, joins the ISR at once. It must learn the new log start
+        # offset before that, and not when this fetch times out, or as the next leader it would serve deleted records.
+        if entry.sent_log_start < 0 and not entry.sent and (log_start or 0) < replica.log.log_start_offset:
+            self.ready[entry] = None
 
     def _continue(self, entry: CachedPartition, offset: Offset, log_start: Offset | None, acknowledges: bool) -> None:
         """Apply a fetch: the follower has everything below ``offset``."""

@@ -22,6 +22,7 @@ QUICK = (
     Run("clean", "logs/recovery-point-offset-checkpoint", "cut"),
     Run("clean", "logs/meta.properties", "flip"),
     Run("clean", "identity.json", "flip"),
+    Run("killed", "logs/log-start-offset-checkpoint", "delete"),
     Run("last", "logs/P/N.log first", "delete"),
     Run("last", "logs/P/partition.metadata", "empty"),
     Run("last", "logs/log-start-offset-checkpoint", "delete"),

@@ -82,6 +82,7 @@ def test_a_result_waits_for_the_in_sync_replicas() -> None:
         await t.nodes(t.cluster.resume, first)
         assert await t.append(None) == MirroredLog(NONE, "", 50, 50)
         assert {each.log.durable_log_start() for each in t.replicas().values()} == {50}
+        await asyncio.sleep(1)  # without a heartbeat between the two pauses, the node would be fenced
         await t.nodes(t.cluster.pause, first)
         assert (await t.append_once(50, batch(50, b"a"))).error is ErrorCode.REQUEST_TIMED_OUT
         await t.nodes(t.cluster.resume, first)
