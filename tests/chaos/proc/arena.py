@@ -334,11 +334,12 @@ class ProcessArena:
                 return problem
         return None
 
-    async def until_live(self) -> None:
+    async def until_live(self, seconds: float) -> None:
         """Wait until Python has loaded each node. On a busy machine that takes longer than the node's recovery."""
-        for member in self._members.values():
-            while member.up and not await self._view.ready(member.address, "live"):
-                await asyncio.sleep(LOOK_S)
+        async with asyncio.timeout(seconds):
+            for member in self._members.values():
+                while member.up and not await self._view.ready(member.address, "live"):
+                    await asyncio.sleep(LOOK_S)
 
     async def until_whole(self, seconds: float) -> None:
         """Start nodes that ended late, as ordered. Raises AssertionError with the fault that is left."""

@@ -132,7 +132,7 @@ class Life:
         player = Player(Nemesis(self.arena, names(), durable=order.config.flush == "ack"), faults.append)
         self._played = player.played
         await player.play(order.acts, order.faults_s, punctual=order.punctual)
-        await self.arena.until_live()  # the run's own timeout limits this
+        await self.arena.until_live(READY_S_MAX)
         faults.append(Fault(int(self.arena.now_s() * 1e9), HEAL, "end"))
 
     def judged(self, error: str | None) -> Verdict:
