@@ -1,6 +1,6 @@
 """Restores users, ACLs, tokens and quotas, without changing what the cluster's existing users may do."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 from msgspec.structs import replace
@@ -11,7 +11,8 @@ from ottla.client.client import Client
 from ottla.client.errors import error_for
 from ottla.common.messages import counted, eprint, some_of
 from ottla.common.randomness import new_id
-from ottla.protocol.admin import ConfigsAltered
+from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
+from ottla.protocol.config_tables import RESERVED_USERS
 from ottla.protocol.message import INTERNAL_TOPICS, pieces
 from ottla.protocol.security import requests
 from ottla.protocol.security.hosts import host_error, overlap
@@ -38,6 +39,7 @@ from ottla.raft.metadata.image import (
     applies_to,
 )
 from ottla.raft.metadata.security.commands import ADMIN
+from ottla.raft.metadata.security.decisions import names_with_old_permissions, reserved_list
 
 from .nodes import Nodes
 from .restored_settings import send_change
@@ -60,7 +62,9 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     if level_to_use(image) < REVOCATION_LEVEL and not has_other_logins(await client.admin.broker_config(nodes.all[0])):
         security = _without_left_permissions(security)
     others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
-    for entries in pieces(_acls_to_add(security, present.security, others), AT_ONCE):
+    added = _acls_to_add(security, present.security, others)
+    await reserve_names(client, present, image, (entry.principal for entry in added))
+    for entries in pieces(added, AT_ONCE):
         created = tuple(requests.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
         await send_change(client, requests.CreateAclsRequest(created, new_id(rng)), ConfigsAltered)
     for entities in pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users), AT_ONCE):
@@ -74,6 +78,18 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     principals = {entry.principal for entry in present.security.acls - security.acls}
     if named_in_acls := sorted(name for name in new if f"User:{name}" in principals):
         eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(named_in_acls)}.")
+
+
+async def reserve_names(client: Client, here: MetadataImage, source: MetadataImage, principals: Iterable[str]) -> None:
+    """Keep new users from permissions that may be those of a removed user of ``source``. Raises OttlaError.
+
+    Call this before the ACLs of ``principals`` are copied. A cluster at an earlier level does it when it is upgraded.
+    """
+    names = {each.removeprefix("User:") for each in principals}
+    if names and here.open_level >= REVOCATION_LEVEL and (names := names & names_with_old_permissions(source)):
+        change = ConfigOp(RESERVED_USERS, "append", reserved_list(names))
+        request = AlterConfigsRequest(None, "", (change,), change_id=new_id(client.cluster.rng))
+        await send_change(client, request, ConfigsAltered)
 
 
 def _without_left_permissions(stored: Security) -> Security:

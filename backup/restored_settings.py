@@ -21,6 +21,7 @@ from ottla.protocol.config_rules import MIN_INSYNC, canonical, elements
 from ottla.protocol.config_tables import (
     CLUSTER_NAME,
     NEWEST_TABLES,
+    RESERVED_USERS,
     RETENTION_GROUPS,
     groups_of,
     without_upgrade_exceptions,
@@ -232,6 +233,7 @@ async def restore_cluster_settings(
     """
     configs = without_upgrade_exceptions(image.broker_configs.get(ALL_BROKERS, {}))
     configs.pop(CLUSTER_NAME, None)  # otherwise a restore into staging would look like production
+    configs.pop(RESERVED_USERS, None)  # its names are added with their ACLs, and those of this cluster must stay
     if not configs:
         return {}
     _, present = await nodes.read_metadata()

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ottla.backup.restored_security import shown_acl, user_change
+from ottla.backup.restored_security import reserve_names, shown_acl, user_change
 from ottla.backup.restored_settings import configure, send_change
 from ottla.client.errors import OttlaError, error_for
 from ottla.common.messages import counted, some_of
@@ -99,7 +99,7 @@ class AccessFollower:
         if there is not None and "users" not in self._settings.skip and await self._remove_replaced(here, there):
             _, here = await self._nodes.read_metadata()
         parts: dict[str, Callable[[], Awaitable[None]]] = {
-            "acls": lambda: self._follow_acls(here.security),
+            "acls": lambda: self._follow_acls(here, there),
             "quotas": lambda: self._follow_quotas(here),
             "users": lambda: self._name_users(here.security) if there is None else self._follow_users(here, there),
         }
@@ -138,10 +138,10 @@ class AccessFollower:
 
     # --- ACLs --------------------------------------------------------------------------------------------------------
 
-    async def _follow_acls(self, here: Security) -> None:
+    async def _follow_acls(self, here: MetadataImage, there: MetadataImage | None) -> None:
         if (theirs := await self._source.acls()) is None:
             return
-        present = {AclEntry(*msgspec.structs.astuple(each)) for each in here.acls}
+        present = {AclEntry(*msgspec.structs.astuple(each)) for each in here.security.acls}
         owned = self._stored.state.acls
         if not theirs <= owned:
             await self._stored.update(lambda state: replace(state, acls=state.acls | theirs))
@@ -149,6 +149,8 @@ class AccessFollower:
         kept = self._withheld(gone, "allow", "removed the ACLs", "ottla acl revoke")
         denials = self._withheld(new, "deny", "added the ACLs", "ottla acl grant --deny")
         wanted, gone, new = (theirs | kept) - denials, gone - kept, new - denials
+        if there is not None:
+            await reserve_names(self._client, here, there, (each.principal for each in new))
         # In this order, no moment allows more than both the old and the new entries do.
         await self._delete_acls(each for each in gone if each.permission == "allow")
         refused = await self._create_acls(each for each in new if each.permission == "deny")

@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from ottla.backup import restored_settings
 from ottla.backup.contents import image_in
+from ottla.backup.restored_security import restore_security
 from ottla.backup.restored_settings import _inherited_values, _keeping_most, inherited
 from ottla.cli.main import run
-from ottla.client import NotAuthorized, sync
+from ottla.client import NotAuthorized, OttlaError, sync
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import AlterConfigs, CreateTopic, LongConfigChange
@@ -202,6 +203,31 @@ def test_a_restore_into_the_original_cluster_lets_nobody_in_again(backup, tmp_pa
         assert not [*old.admin.list_users(), *old.admin.list_tokens(), *old.admin.list_acls()]
         assert "Users that were removed since: ann." in messages
         assert "allow User:* write topic:pay" in messages
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_later_user_does_not_get_restored_permissions_from_before_an_upgrade(
+    backup, tmp_path, monkeypatch, secret, is_old
+) -> None:
+    with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as old:
+        old.admin.grant("gone", "produce", "pay")
+        if not is_old:
+            old.admin.alter_broker_config(None, {"users.reserved.names": "gone"})
+        backup("create", f"--servers {servers.servers[0]}", tmp_path / "b")
+    if is_old:
+
+        async def restore_old(client, nodes, image, restored):
+            await restore_security(client, nodes, replace(image, open_level=6), restored)
+
+        monkeypatch.setattr("ottla.backup.restore.restore_security", restore_old)
+        monkeypatch.setattr("ottla.backup.restored_security.has_other_logins", lambda _: True)
+    with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as new:
+        new.admin.grant("mine", "produce", "pay")
+        new.admin.alter_broker_config(None, {"users.reserved.names": "mine"})
+        backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
+        for name in ("gone", "mine"):
+            with pytest.raises(OttlaError, match="from before an upgrade"):
+                new.admin.add_user(name, "a-long-password")
 
 
 def test_a_resumed_restore_adds_the_tokens_of_the_users_that_it_has_created(

@@ -4,7 +4,10 @@ import math
 
 import pytest
 
+from ottla.client import OttlaError
 from ottla.mirror import process
+from ottla.protocol.config_tables import RESERVED_USERS
+from ottla.raft.metadata.security.decisions import reserved_list
 
 from .sites import Sites, two_sites
 
@@ -49,5 +52,22 @@ def test_a_later_user_does_not_get_what_the_standby_has_granted_to_an_earlier_on
         await s.a.admin.grant("ann", "read", "topic:orders")
         await s.b.next_cut()
         assert await access(s) == (["ann", "bob"], ["User:ann", "User:bob"])
+
+    two_sites(story)
+
+
+def test_a_standby_reserves_the_names_that_its_primary_has_reserved():
+    async def story(s: Sites) -> None:
+        for name in ("CN=gone, O=x", "soon"):
+            await s.a.admin.grant(name, "read", "topic:orders")
+        await s.a.admin.alter_broker_config(None, {RESERVED_USERS: reserved_list(["CN=gone, O=x"])})
+        await s.a.admin.create_topic("orders", 1)
+        s.mirror()
+        await s.b.next_cut()
+        s.a.kill()
+        await s.b.failover()
+        await s.b.admin.add_user("soon", "first-password")
+        with pytest.raises(OttlaError, match="from before an upgrade"):
+            await s.b.admin.add_user("CN=gone, O=x", "first-password")
 
     two_sites(story)

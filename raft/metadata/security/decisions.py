@@ -5,7 +5,7 @@ ASCII escapes, because Python releases differ in which other characters they esc
 """
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from itertools import islice
 from urllib.parse import quote, unquote
 
@@ -15,6 +15,7 @@ from ottla.protocol.config_rules import elements
 from ottla.protocol.config_tables import RESERVED_USERS
 
 from ..decision import Decision, DecisionContext, refuse
+from ..feature_levels import REVOCATION_LEVEL
 from ..image import (
     ALL_BROKERS,
     QUOTAS_MAX,
@@ -213,7 +214,17 @@ def names_to_reserve(security: Security) -> str:
     Earlier releases kept the permissions of removed users. They cannot be deleted, because an identity provider or
     another CA may issue logins with these names. Later, they would look like permissions that were granted in advance.
     """
-    return ",".join(quote(name, safe="@") for name in sorted(_permitted_without_user(security)))
+    return reserved_list(_permitted_without_user(security))
+
+
+def reserved_list(names: Iterable[str]) -> str:
+    """Format names as a value of RESERVED_USERS."""
+    return ",".join(quote(name, safe="@") for name in sorted(names))
+
+
+def names_with_old_permissions(image: MetadataImage) -> set[str]:
+    """Return the names that a cluster must reserve if it gets the ACLs of ``image``."""
+    return _reserved(image) if image.open_level >= REVOCATION_LEVEL else _permitted_without_user(image.security)
 
 
 def _permitted_without_user(security: Security) -> set[str]:
