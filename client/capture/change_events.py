@@ -17,7 +17,6 @@ from ottla.log.batch.batch_format import Header
 from ..records import RecordColumns, filter_records
 from .connect_types import (
     DECIMALS,
-    FILLED,
     FREE_NUMBERS,
     UNAVAILABLE,
     VERBATIM,
@@ -29,6 +28,7 @@ from .connect_types import (
     declared_encoding,
     embedded_columns,
     embedded_encodings,
+    filled_header,
     row_value,
 )
 from .number_types import TYPES, JsonFraction
@@ -185,7 +185,7 @@ class _ColumnReader:
         elif types:
             self.headers = ((TYPES, _encode(types)),)
         if types and field is not None:
-            self.headers += ((FILLED, _encode({column.field: column.is_filled for column in columns})),)
+            self.headers += (filled_header(columns),)
 
     def _learn(self, name: str) -> tuple[type | None, ColumnEncoding]:
         dialect, decimals = self._target.dialect, self._target.decimals

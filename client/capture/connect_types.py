@@ -30,7 +30,7 @@ UNAVAILABLE = "ottla.unavailable"
 FREE_NUMBERS = "ottla.free-numbers"
 """In an unwrapped event, the header with a JSON list of the key columns that have several notations of a number."""
 FILLED = "ottla.filled"
-"""In an unwrapped event, the header that says for each column whether it ``is_filled``."""
+"""In an unwrapped or flattened event, the header that says for each column whether it ``is_filled``."""
 TRUNCATE_KEY = ENVELOPE_TRUNCATE_KEY.decode()
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 
@@ -97,6 +97,11 @@ class ConnectSchema(msgspec.Struct, omit_defaults=True):
         """Whether adding this column to a table may have given the existing rows a value."""
         has_unsent_default = self.type in ("array", "map", "struct") or (self.type == "bytes" and not self.name)
         return not self.optional or self.default is not None or has_unsent_default
+
+
+def filled_header(columns: Iterable[ConnectSchema]) -> tuple[str, bytes]:
+    """Return the header FILLED for a row with these columns."""
+    return FILLED, msgspec.json.encode({column.field: column.is_filled for column in columns})
 
 
 # The types of columns

@@ -24,7 +24,15 @@ from ottla.log.batch.batch_format import Header
 from ottla.protocol.schemas import MAGIC
 
 from ..capture.change_events import KEY_SCHEMA, VALUE_SCHEMA
-from ..capture.connect_types import EPOCH_ORDINAL, MICROSECOND, UNAVAILABLE, column_types, embedded_encodings
+from ..capture.connect_types import (
+    EPOCH_ORDINAL,
+    FILLED,
+    MICROSECOND,
+    UNAVAILABLE,
+    column_types,
+    embedded_encodings,
+    filled_header,
+)
 from ..capture.number_types import TYPES
 from ..capture.table_headers import BLOBS, NULLS, QUOTED, TABLE, UNSET, header
 from ..records import RecordColumns
@@ -42,8 +50,10 @@ from .values import EPOCH, EpochDays, JsonText, LocalNanos, UtcNanos, duration_t
 Form = Literal["shown", "rows", "documents", "events"]
 Records = RecordColumns[bytes, bytes]
 Headers = tuple[Header, ...]
-ADDED_HEADERS = frozenset((KEY_SCHEMA, VALUE_SCHEMA, TYPES, BLOBS, NULLS, QUOTED, UNSET, UNAVAILABLE))
+ADDED_HEADERS = frozenset((KEY_SCHEMA, VALUE_SCHEMA, TYPES, BLOBS, NULLS, QUOTED, UNSET, UNAVAILABLE, FILLED))
 _DURATION = types.struct_of({"seconds": types.INT64, "nanos": types.INT32})
+_DEBEZIUM_ROW = ".Value"
+"""Debezium names the schema of a row ``PREFIX.SCHEMA.TABLE.Value``, and a flattened event keeps that name."""
 _EPOCHS = {LocalNanos: EPOCH, UtcNanos: EPOCH.replace(tzinfo=UTC)}
 _encode = msgspec.json.encode
 
@@ -98,7 +108,7 @@ def as_json(records: Records, registry: SchemaCache, form: Form) -> Records:
 def _with_types_around(values: list[bytes | None], headers: list[Headers]) -> list[Headers]:
     """Give tombstones the types of the first row, so that they do not interrupt the runs that a sink loads at once."""
     first = next((own for value, own in zip(values, headers, strict=True) if value is not None), ())
-    declared = tuple(pair for pair in first if pair[0] == TYPES)
+    declared = tuple(pair for pair in first if pair[0] in (TYPES, FILLED))
     return [own + declared if value is None else own for value, own in zip(values, headers, strict=True)]
 
 
@@ -168,6 +178,8 @@ class _RowWriter:
         self._may_have_floats = _may_have_floats(form.declared)  # msgspec would write NaN as null
         self._described = _encode(connect_schema(form.declared))
         self._declared: Headers = ((TYPES, _encode(self._types)),) if self._types else ()
+        if form.connect is not None and form.connect.name.endswith(_DEBEZIUM_ROW):
+            self._declared += (filled_header(form.connect.fields),)
 
     def _text(self, name: str, kind: FieldType) -> Convert | None:
         """Return the conversion of a field whose column would misread the JSON of its value, if it is one."""

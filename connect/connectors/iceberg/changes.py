@@ -198,6 +198,10 @@ def _names_key(records: Columns) -> bool:
     return any(records.headers) and any(header(headers, KEY) not in (None, b"[]") for headers in records.headers)
 
 
+_UNCAPTURED_FACTS = Fact.BINARY_KEYS, Fact.EVENT_COLUMNS, Fact.NEWEST_COLUMN, Fact.NEWEST_COLUMNS_MS
+"""The facts that a topic may have although its records do not name their key columns."""
+
+
 class _FieldConverter(TopicConverter):
     """Converts only the fields of values. An upserted row has no columns for its record's offset and the like."""
 
@@ -298,13 +302,24 @@ class _UpsertConversion:
         self._check_one_table(facts)
         if problem := unordered_deletion(facts, runs, 0):
             raise RefillError(problem, hint=REFILL)
-        if found := unsent_values(facts, runs, 0, self._settings.migrated_columns, lambda _: None):
-            raise ConfigError(found[0], hint=found[1])
+        self._check_migrations(facts, runs)
         runs = [clear for run in runs if (clear := self._unambiguous(facts, run)).records.offsets]
         result.position = replace(result.position, facts=list(facts.known.items()))
         kept = [rest for run in runs if (rest := current(facts, run))]
         result.skipped["superseded"] = _row_count(runs) - _row_count(kept)
         return kept
+
+    def _check_migrations(self, facts: Facts, runs: Sequence[RecordRun]) -> None:
+        samples = runs if self._has_events else list(self._decoded_ends(runs))
+        if found := unsent_values(facts, samples, 0, self._settings.migrated_columns, lambda _: None):
+            raise ConfigError(found[0], hint=found[1])
+
+    def _decoded_ends(self, runs: Sequence[RecordRun]) -> Iterator[RecordRun]:
+        """Yield the first and the last row of each run, with the headers that the schemas of flattened events give."""
+        for records in (run.records for run in runs if run.shape.table is None):
+            rows = [index for index, value in enumerate(records.values) if value]
+            for index in rows[:1] + rows[1:][-1:]:
+                yield from runs_of(as_json(records.part(slice(index, index + 1)), self._registry, "rows"))
 
     def _unambiguous(self, facts: Facts, run: RecordRun) -> RecordRun:
         """Return a run without the tombstones that may delete another row, and mark those as bad."""
@@ -332,7 +347,7 @@ class _UpsertConversion:
         """
         state = self._result.state
         named = [run.shape.key for run in runs if run.shape.key and _shows_key(run)]
-        is_captured = any(kind != Fact.BINARY_KEYS for (kind, _), _ in self._result.position.facts)
+        is_captured = any(kind not in _UNCAPTURED_FACTS for (kind, _), _ in self._result.position.facts)
         given = () if is_captured and state.key else tuple(self._settings.keys)
         key = named[-1] if named else given or state.key
         for other in named if is_empty else (*named, state.key):

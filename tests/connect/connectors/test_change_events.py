@@ -1,14 +1,16 @@
 """The sinks that keep rows by their keys apply Debezium's events. tests/connect/debezium uses the real Debezium."""
 
 from base64 import b64encode
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import date, timedelta
 from decimal import Decimal
+from functools import partial
 
 import pytest
 
 from ottla.client import ConfigError
+from ottla.client.spi.schemas import as_json
 from ottla.client.tables import avro_format, json_schema_format
 from ottla.connect import Bad, Batch
 from ottla.connect.connectors.search import SearchSink
@@ -17,7 +19,8 @@ from ottla.connect.settings import configured
 from ottla.connect.typed_sink import BadRecords
 from tests.connect.connectors.tables.copies import copy, lite, pg, record
 from tests.connect.connectors.tables.transformed import kafka, write
-from tests.connect.lake import captured, lake
+from tests.connect.lake import EmptyRegistry, captured, lake
+from tests.soak.known_faults import expected_failure, known_fault
 
 __all__ = ["copy", "lake", "lite", "pg"]
 
@@ -93,6 +96,76 @@ async def test_a_migration_that_fills_existing_rows_waits_until_its_column_is_na
     await copy.write(*records(migrated), **EVENTS, migrated_columns=["t.w"])
     await copy.write(*records(event("c", 3, 3), migrated), **EVENTS)  # partitions have no common order
     assert await copy.rows("id") == [(1,), (2,), (3,)]
+
+
+def flattened(event, name="shop.public.things.Value"):
+    """Return the key and value that ExtractNewRecordState makes of an event."""
+    (schema,), row = event[1]["schema"]["fields"], event[1]["payload"]["after"]
+    return row["id"], {"schema": {"type": "struct", "name": name, "fields": schema["fields"]}, "payload": row}
+
+
+async def to_lite_as_rows(lite, *rows, **settings):
+    decoded = as_json(Batch(records(*rows)).columns[0], EmptyRegistry(), "rows")
+    await lite.write(*Batch.of([decoded]), create=True, add_columns=True, key_columns=["id"], **settings)
+
+
+async def to_lake_as_rows(lake, *rows, **settings):
+    await lake.sink(**{"keys": ["id"]} | settings).write(Batch(lake.record(value, key) for key, value in rows))
+
+
+@pytest.fixture(params=["lite", "lake"])
+def row_sink(request):
+    """Return functions that write records whose values are rows, and read the destination."""
+    destination = request.getfixturevalue(request.param)
+    if request.param == "lite":
+        return partial(to_lite_as_rows, destination), destination.rows
+
+    async def rows(names):
+        return destination.rows(*names.split(", "))
+
+    return partial(to_lake_as_rows, destination), rows
+
+
+@pytest.mark.parametrize(("cause", "migrated"), MIGRATED[::3])
+async def test_a_migration_is_noticed_in_flattened_events_with_a_schema(row_sink, cause, migrated):
+    (write_rows, rows), old = row_sink, flattened(event("c", 1, 7))
+    with pytest.raises((DestinationError, ConfigError), match=cause):
+        await write_rows(old, old, flattened(migrated))
+    await write_rows(old)
+    with pytest.raises((DestinationError, ConfigError), match=cause):
+        await write_rows((3, None), flattened(migrated))
+    await write_rows(flattened(migrated), migrated_columns=["t.w"])
+    assert await rows("id, w") == [(1, None), (2, 8)]
+
+
+@pytest.mark.parametrize(("name", "kind"), [("shop.public.things.Value", INTEGER), ("Thing", INTEGER | {"default": 7})])
+async def test_other_new_fields_of_rows_with_a_schema_are_added(row_sink, name, kind):
+    write_rows, rows = row_sink
+    await write_rows(flattened(event("c", 1, 7), name))
+    await write_rows(flattened(with_column(2, kind, 8), name))
+    assert await rows("id, w") == [(1, None), (2, 8)]
+
+
+async def test_iceberg_refuses_other_keys_for_flattened_events(lake):
+    await to_lake_as_rows(lake, flattened(event("c", 1, 7)))
+    with pytest.raises(ConfigError, match="has changed from id to v"):
+        await to_lake_as_rows(lake, flattened(event("c", 2, 8)), keys=["v"])
+
+
+@known_fault("flattened events without a schema look like any other records")
+async def test_a_rename_is_noticed_in_flattened_events_without_a_schema(lite):
+    await to_lite_as_rows(lite, (1, {"id": 1, "v": 7}))
+    with suppress(DestinationError), expected_failure("row 1"):
+        await to_lite_as_rows(lite, (2, {"id": 2, "w": 8}))
+        assert await lite.rows("id, w") == [(1, 7), (2, 8)], "row 1 lacks the renamed column"
+
+
+@known_fault("Debezium does not send a default that is an expression")
+async def test_a_default_that_is_missing_from_the_schema_is_noticed(lite):
+    await lite.write(*records(event("c", 1, 7)), **EVENTS)
+    with suppress(DestinationError), expected_failure("row 1"):
+        await lite.write(*records(with_column(2, INTEGER, 8)), **EVENTS)  # after ADD w integer DEFAULT 4 + 4
+        assert await lite.rows("id, w") == [(1, 8), (2, 8)], "row 1 lacks the default"
 
 
 async def test_a_default_may_be_added_to_the_copy_but_a_rename_there_is_not_enough(copy):

@@ -21,6 +21,7 @@ from tests.log.builders import TOPIC_ID, batch, whole
 from tests.log.directory.moving import SOURCE, TARGET, Moving, started
 from tests.log.housekeeping import drive, inline, log_cleaner_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, count_syncs
+from tests.soak.known_faults import expected_failure, known_fault
 
 NAMES = [TopicPartition("orders", number) for number in range(3)]
 JOURNAL = SOURCE / "journal.0"
@@ -404,6 +405,17 @@ def test_a_changed_large_batch_is_no_unfinished_write(back: int, data: bytes, is
     storage = node.storage.crash(Nothing())
     overwrite(storage, path, end - back, data)
     assert lost_tails(storage, SOURCE) == ({NAMES[0]} if is_damage else set())
+
+
+@known_fault("damage to the last write may look like a write that was not finished")
+def test_a_zeroed_sector_of_the_last_acknowledged_write_is_reported() -> None:
+    node = a_journaling_node()
+    node.write(value=b"x" * JOURNALED_BYTES_MAX)
+    segment = node.log().active_segment
+    storage = node.storage.crash(Nothing())
+    overwrite(storage, segment.path, segment.size_bytes - 512, bytes(512))
+    with expected_failure("not reported"):
+        assert lost_tails(storage, SOURCE) == {NAMES[0]}, "the loss is not reported"
 
 
 @pytest.mark.parametrize("is_readable", [False, True])
