@@ -52,7 +52,7 @@ for _ignored in (signal.SIGHUP, signal.SIGINT):  # under nohup or in the backgro
         signal.signal(_ignored, signal.SIG_DFL if _ignored is signal.SIGHUP else signal.default_int_handler)
 REQUIRE_ALL = os.environ.get("TESTS_REQUIRE_ALL", "0") not in ("", "0")
 NOT_OFFERED = "not offered"
-"""The beginning of a reason for a skipped test in which nothing is missing, because the client lacks the function."""
+"""Begins the reason for a skipped test in which nothing is missing, because a client or server lacks the function."""
 COMPATIBILITY = Path(__file__).parent / "compatibility"
 """The conftest.py of this directory selects its cases itself."""
 

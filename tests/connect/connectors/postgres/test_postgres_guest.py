@@ -138,7 +138,7 @@ async def test_a_generated_column_with_the_full_identity_does_not_break_updates(
 @limited
 async def test_a_reader_uses_an_administrators_publication_as_it_is(url, database):
     if database.info.server_version < 150_000:
-        pytest.skip("filters need PostgreSQL 15")
+        pytest.skip("not offered: filters need PostgreSQL 15")
     await database.execute("CREATE TABLE things (id int PRIMARY KEY, note text, salary int)")
     await database.execute("INSERT INTO things VALUES (1, 'early', 100), (-1, 'filtered', 100)")
     await database.execute("CREATE PUBLICATION ottla FOR TABLE things (id, note) WHERE (id > 0)")
@@ -522,7 +522,7 @@ async def test_an_excluded_column_stays_excluded_under_other_names(migration, ur
 @limited
 async def test_a_time_in_which_changes_were_not_published_is_no_gap(publication, before, after, url, database):
     if "SCHEMA" in publication and database.info.server_version < 150_000:
-        pytest.skip("publications of schemas need PostgreSQL 15")
+        pytest.skip("not offered: publications of schemas need PostgreSQL 15")
     await database.execute(f"{THINGS}; CREATE SCHEMA IF NOT EXISTS away; CREATE PUBLICATION ottla FOR {publication}")
     async with Reading(url) as source:
         await source.has([[1, "early"]])
