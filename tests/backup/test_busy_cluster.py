@@ -10,14 +10,16 @@ from msgspec.structs import replace
 
 import ottla.client as ottla
 from ottla.backup import create
+from ottla.backup.contents import image_in
 from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.locations import DirectoryLocation
 from ottla.backup.nodes import Nodes
 from ottla.backup.restored_groups import read_progress
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.backups import DescribedLog
+from ottla.protocol.backups import DescribedLog, MetadataRead, ReadMetadataRequest
 from tests.client.time_limit import limited
+from tests.helpers.polling import until
 
 from .backed_up import committed, committed_offsets, topic_of
 
@@ -117,6 +119,12 @@ async def test_a_transaction_is_in_all_its_partitions_or_in_none(
         await asyncio.gather(*writers)
 
 
+async def is_gone_everywhere(client: ottla.Client, topic: str) -> bool:
+    nodes = Nodes(client)
+    responses = [await nodes.ask(node, ReadMetadataRequest(), MetadataRead) for node in nodes.all]
+    return not any(topic in image_in(each.snapshot, client.cluster.latest.cluster_id).topics for each, _ in responses)
+
+
 @limited
 async def test_a_topic_may_be_deleted_meanwhile(
     client: ottla.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -131,6 +139,7 @@ async def test_a_topic_may_be_deleted_meanwhile(
     async def choose_and_delete(*arguments: Any) -> create.ConsistentCut:
         found = await choose(*arguments)
         await client.admin.delete_topic("orders")
+        await until(lambda: is_gone_everywhere(client, "orders"))  # a node that is behind still serves its records
         return found
 
     monkeypatch.setattr(create.RetentionHold, "choose", choose_and_delete)
