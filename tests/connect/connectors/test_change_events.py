@@ -389,6 +389,14 @@ def test_a_search_index_gets_whole_rows():
         list(sink.describe(Batch(records(event("u", 1, "__debezium_unavailable_value", {"type": "string"})))))
 
 
+@known_fault("the search sinks do not check events for migrations")
+def test_a_search_index_notices_a_rename():
+    sink = configured(SearchSink, {"url": "http://127.0.0.1:1", "format": "debezium"})
+    with suppress(DestinationError), expected_failure("old name"):
+        before, _ = sink.describe(Batch(records(event("c", 1, 7), event("c", 2, 8, column="w"))))
+        assert '"v"' not in before, "the first document keeps the old name"
+
+
 @pytest.mark.parametrize("op", ["u", "d"])
 async def test_a_new_key_column_beside_the_old_one_holds_the_topic(lite, op):
     await lite.write(*records(keyed("c", id=1)), **EVENTS)
