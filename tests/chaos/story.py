@@ -21,7 +21,7 @@ from tests.simulation.invariants import (
 )
 from tests.simulation.planted import PLANTED
 from tests.simulation.small_key_indexes import small_key_indexes
-from tests.simulation.world import READY_S_MAX, Outcome, SimulatedCluster, simulate
+from tests.simulation.world import Outcome, SimulatedCluster, simulate
 
 from . import tiering
 from .checkers.verdict import INVALID, RunFacts, Verdict
@@ -47,8 +47,6 @@ TRANSACTIONS_S_MAX = 20.0
 """This is longer than the timeout of any workload's transactions."""
 SETTLE_S = 1.5
 """A follower learns of the last high watermark with its next fetch."""
-FLAPPING_S, RETURN_S = 60.0, 30.0
-"""A fencing counts against a node for a minute. It returns 30 s after it was last an outlier, if demoted once."""
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
@@ -132,14 +130,6 @@ def _settings(config: Config) -> dict[str, object]:
     return {"auto_leader_rebalance_enable": "member" in config.nemeses, **rots, **jumps, **own, **config.settings}
 
 
-def _whole_again_s(cluster: SimulatedCluster) -> float:
-    """Return how long the ISRs may take to be complete. A node that was demoted stays out for longer."""
-    nodes = [each.node.components for each in cluster.running() if each.node and each.node.components]
-    marks = [broker.degradation for node in nodes for broker in node.machine.image.brokers.values()]
-    demotions = [mark.count for mark in marks if mark is not None and mark.cause in ("flapping", "disk_full")]
-    return FLAPPING_S + RETURN_S * 2 ** (max(demotions) - 1) if demotions else READY_S_MAX
-
-
 class _Story:
     def __init__(self, config: Config, acts: Sequence[Act], *, punctual: bool) -> None:
         self._config = config
@@ -181,7 +171,7 @@ class _Story:
             stage.history.faults.append(Fault(stage.history_ns(), HEAL, "end"))
         await asyncio.sleep(max(CALM_S, config.seconds + 1 - stage.now_s() if not self._acts else 0))
         await workload.stop()
-        await cluster.until(cluster.in_sync, "whole again", _whole_again_s(cluster))
+        await cluster.until_whole("whole again")
         stage.history.note(final_reads=True)
         await workload.verify()
         await cluster.until(cluster.in_sync, "whole at the end")

@@ -186,7 +186,7 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
     await asyncio.sleep(1)
     await Nemesis(cluster, only).run_for(virtual_s)
     cluster.mend()
-    await cluster.until(cluster.in_sync, "whole again")
+    await cluster.until_whole("whole again")
     stopping.set()
     await asyncio.wait_for(asyncio.gather(*programs), FINISH_S)
     await asyncio.wait_for(cluster.loop.spawn(CLIENT, check()), FINISH_S)

@@ -68,7 +68,7 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
     mended_at, before = cluster.loop.now, {n: len(acked) for n, acked in workload.report.acknowledged.items()}
     await cluster.until(lambda: workload.progressed(before), "acknowledging again", 10)
     resumed_s = cluster.loop.now - mended_at
-    await cluster.until(cluster.in_sync, "whole again")
+    await cluster.until_whole("whole again")
     whole_s = cluster.loop.now - mended_at
     await asyncio.sleep(cluster.loop.backlog_s())  # the delays of slow disks and links outlast these faults
     kafka.history.is_healthy = True

@@ -47,6 +47,8 @@ KAFKA_PORT = 9092
 CLIENT = "client"
 READY_S_MAX = 60.0
 CHANGES_TO_CUT_MAX = 20
+FLAPPING_S, RETURN_S = 60.0, 30.0
+"""A fencing counts against a node for a minute. It returns 30 s after it was last an outlier, if demoted once."""
 CUT_S_MAX = 1.0
 """A power cut that waits for a write comes after this time anyway."""
 DEFAULTS = {"disk_ballast_bytes": 0, "offsets_topic_num_partitions": 6}
@@ -520,6 +522,21 @@ class SimulatedCluster:
             if self.loop.now > deadline:
                 raise Violation(f"not {what} within {seconds:g} s: {self.describe()}")
             await asyncio.sleep(0.05)
+
+    async def until_whole(self, what: str) -> None:
+        """Wait until all replicas are in sync. A node that was demoted stays out for its backoff."""
+        began, seconds = self.loop.now, READY_S_MAX
+        while not self.in_sync():
+            seconds = max(seconds, self._return_s())  # a demotion may follow the end of its fault
+            if self.loop.now > began + seconds:
+                raise Violation(f"not {what} within {seconds:g} s: {self.describe()}")
+            await asyncio.sleep(0.05)
+
+    def _return_s(self) -> float:
+        nodes = [each.node.components for each in self.running() if each.node and each.node.components]
+        marks = [broker.degradation for node in nodes for broker in node.machine.image.brokers.values()]
+        demotions = [mark.count for mark in marks if mark is not None and mark.cause in ("flapping", "disk_full")]
+        return FLAPPING_S + RETURN_S * 2 ** (max(demotions) - 1) if demotions else 0.0
 
     async def until_ready(self, seconds: float = READY_S_MAX) -> None:
         await self.until(lambda: all(member.ready for member in self.members.values()), "ready", seconds)
