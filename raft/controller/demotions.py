@@ -156,8 +156,11 @@ class Demotions:
         if now - self._began_s >= FRESH_S / 2:
             self.full = tuple(number for number, report in sorted(reports.items()) if report.full_share == 1)
         known = {*degraded, *self._found}
+        # A full disk says nothing about delays, so the stricter thresholds for known outliers do not apply to it.
+        delayed = {number for number in degraded if _mark(image, number).cause != "disk_full"}
+        delayed |= {number for number, each in self._found.items() if each.cause != "disk_full"}
         if now - self._began_s >= SETTLE_S or known:
-            named |= {each.node: each for each in find_outliers(brokers, reports, known, controller)}
+            named |= {each.node: each for each in find_outliers(brokers, reports, delayed, controller)}
         self._found = {number: each for number, each in named.items() if number in self._named or number in known}
         self._named = set(named)
         self._faulty_s = {

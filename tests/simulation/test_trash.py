@@ -27,13 +27,13 @@ SMALL = {"segment.bytes": 1_000, "retention.ms": -1}
 SETTINGS = {"log_retention_check_interval_ms": 1_000, "log_cleaner_backoff_ms": 1_000}
 
 
-def run(story, seed=1):
+def run(story):
     async def whole(cluster):
         cluster.start_all()
         await cluster.until_ready()
         await as_client(cluster, lambda client: story(cluster, client))
 
-    check(whole, seed, settings=SETTINGS)
+    check(whole, settings=SETTINGS)
 
 
 async def fill(client, replication=3, **config):
@@ -403,7 +403,7 @@ def test_a_log_that_began_inside_a_batch_returns_despite_a_full_disk():
             assert await read(client) == written
             await client.admin.delete_topic("t")
 
-    run(story, seed=2)  # with seed 1, lost packets make a demoted node an outlier again, which restarts its backoff
+    run(story)
 
 
 @pytest.mark.parametrize(

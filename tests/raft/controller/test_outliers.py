@@ -183,3 +183,15 @@ def test_fencings_in_an_overload_accuse_nobody():
         nodes.degraded_after(2)
         change(2)
     assert nodes.degraded_after(5) == []
+
+
+@pytest.mark.parametrize(
+    ("fault", "degraded"), [({"full_share": 1.0}, []), ({"awaited_syncs": LAG, "disk_work": LAG}, [2])]
+)
+def test_occasional_delays_keep_a_node_out_only_if_it_was_demoted_for_a_delay(fault, degraded):
+    nodes = Nodes().set(2, **fault)
+    nodes.cluster.create(1, 2, 3)
+    assert nodes.degraded_after(10) == [2]
+    nodes.heal()
+    nodes.reports[1].followers[2] = Delay(sustained_s=0.002, worst_s=0.2)
+    assert nodes.degraded_after(35) == degraded
