@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from ottla.common.clock import Clock, SystemClock
-from ottla.common.cluster_clock import PRECISION_MS, SKEW_MS_MAX
+from ottla.common.cluster_clock import PRECISION_MS, SKEW_MS_MAX, VOTE_S
 from ottla.common.tasks import wait_at_most
 
 from ..errors import OttlaError
@@ -19,6 +19,7 @@ from ..errors import OttlaError
 log = logging.getLogger("ottla.client")
 
 REFRESH_S = 5.0
+VOTE_POLL_S = 0.25
 STALE_MS = 15_000
 """``reached_ms`` stands still this long after the last response, because the monotonic clock may be wrong too."""
 
@@ -41,6 +42,7 @@ class ClusterTime:
         self._bounds: _Bounds | None = None
         self._is_skewed = False  # at the last response
         self._has_warned = False
+        self._voted_s: float | None = None  # while the local clock is ahead, when the nodes have had time to follow it
         self._on_jump: Callable[[], object] | None = None
 
     def monotonic(self) -> float:
@@ -81,6 +83,18 @@ class ClusterTime:
             # The margin keeps the small differences between nodes from moving a correct clock back and forth.
             self._bounds = _Bounds(bounds[0] - PRECISION_MS, bounds[1] + round_trip_ms + PRECISION_MS, now_s)
             self._is_skewed = abs(self._local.now_ms() - self.now_ms()) > SKEW_MS_MAX
+
+    async def until_voted(self) -> None:
+        """If the local clock has just jumped ahead, wait until the nodes have made the same jump, or could have."""
+        while self._local.now_ms() - self.now_ms() > SKEW_MS_MAX:
+            if self._voted_s is None:
+                self._voted_s = self.monotonic() + VOTE_S
+            if self.monotonic() > self._voted_s:
+                return
+            await asyncio.sleep(VOTE_POLL_S)
+            with suppress(OttlaError):
+                await self._refresh()
+        self._voted_s = None
 
     async def follow(self) -> None:
         """Keep the time current until cancelled, and log a warning when the local clock becomes wrong."""

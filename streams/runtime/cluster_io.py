@@ -99,6 +99,7 @@ class ClusterTransactionalIO:
             if self._read is None:
                 self._read = InputBatch._make(await anext(self._columns))
             await learn(self._codecs, (self._read,))
+            await self._client.cluster.time.until_voted()  # otherwise right times might count as future ones
             batch, self._read = self._read, None
             if batch is not None:  # otherwise a transaction was aborted meanwhile, and the batch comes again
                 return (batch,)

@@ -315,6 +315,25 @@ def test_no_clock_makes_the_records_of_a_streams_application_late(hosts, skews_s
     check(story, brokers=1)
 
 
+def test_a_window_counts_the_records_that_follow_a_jump_of_all_machines():
+    app = App("sales", idle="3s")
+    app.stream("sales", key=int, value=int).window(tumbling("2s", grace=0)).count("counts").final().to("totals")
+
+    async def totals(client):
+        async with client.consumer("totals", value=int) as consumer:
+            return [record.value async for record in consumer.read_to_end()]
+
+    async def story(cluster):
+        worker = await run_worker(cluster, app)
+        cluster.loop.passed_s += 8 * DAY_S
+        await as_client(cluster, sell)
+        await asyncio.sleep(25)
+        assert not worker.done(), worker.result()
+        assert await as_client(cluster, totals) == [1]
+
+    check(story, brokers=3)
+
+
 def test_the_last_backup_is_the_newest_whatever_the_clock_has_shown():
     names = []
     for time_s in 1, YEAR_S, 2, 3:
