@@ -156,10 +156,8 @@ class Demotions:
         if now - self._began_s >= FRESH_S / 2:
             self.full = tuple(number for number, report in sorted(reports.items()) if report.full_share == 1)
         known = {*degraded, *self._found}
-        # A full disk says nothing about delays, so the stricter thresholds for known outliers do not apply to it.
-        delayed = {number for number in degraded if _mark(image, number).cause != "disk_full"}
-        delayed |= {number for number, each in self._found.items() if each.cause != "disk_full"}
         if now - self._began_s >= SETTLE_S or known:
+            delayed = self._delayed(image, degraded)
             named |= {each.node: each for each in find_outliers(brokers, reports, delayed, controller)}
         self._found = {number: each for number, each in named.items() if number in self._named or number in known}
         self._named = set(named)
@@ -168,6 +166,11 @@ class Demotions:
             for number in degraded
         }
         self._remember(image, degraded, now)
+
+    def _delayed(self, image: MetadataImage, degraded: Collection[BrokerId]) -> set[BrokerId]:
+        """Return the known outliers that are judged by their worst delays. A full disk says nothing about delays."""
+        marked = {number for number in degraded if _mark(image, number).cause != "disk_full"}
+        return marked | {number for number, each in self._found.items() if each.cause != "disk_full"}
 
     def _remember(self, image: MetadataImage, degraded: Collection[BrokerId], now: float) -> None:
         self._past = {number: past for number, past in self._past.items() if now - past.degraded_s < BACKOFF_RESET_S}
