@@ -86,7 +86,7 @@ async def reserve_names(client: Client, here: MetadataImage, source: MetadataIma
     Call this before the ACLs of ``principals`` are copied. A cluster at an earlier level does it when it is upgraded.
     """
     names = {each.removeprefix("User:") for each in principals}
-    if names and here.open_level >= REVOCATION_LEVEL and (names := names & names_with_old_permissions(source)):
+    if names and level_to_use(here) >= REVOCATION_LEVEL and (names := names & names_with_old_permissions(source)):
         change = ConfigOp(RESERVED_USERS, "append", reserved_list(names))
         request = AlterConfigsRequest(None, "", (change,), change_id=new_id(client.cluster.rng))
         await send_change(client, request, ConfigsAltered)

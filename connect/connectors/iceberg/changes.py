@@ -37,7 +37,7 @@ from ..envelopes import needing_types
 from ..parquet.evolution import MayWiden
 from ..parquet.layouts import FORM, TopicConverter, misfits
 from ..tables.destination import TableName
-from ..tables.event_migrations import unsent_values
+from ..tables.event_migrations import outer_rows, unsent_values
 from ..tables.records import (
     RecordError,
     RecordRun,
@@ -315,11 +315,16 @@ class _UpsertConversion:
             raise ConfigError(found[0], hint=found[1])
 
     def _decoded_ends(self, runs: Sequence[RecordRun]) -> Iterator[RecordRun]:
-        """Yield the first and the last row of each run, with the headers that the schemas of flattened events give."""
-        for records in (run.records for run in runs if run.shape.table is None):
-            rows = [index for index, value in enumerate(records.values) if value]
-            for index in rows[:1] + rows[1:][-1:]:
-                yield from runs_of(as_json(records.part(slice(index, index + 1)), self._registry, "rows"))
+        """Yield the outer rows of each partition, with the headers that the schemas of flattened events give.
+
+        With a header such as a trace's id, each record is a run, so only a partition's first and last run are decoded.
+        """
+        parts = (run.records for run in runs if run.shape.table is None and any(run.records.values))
+        for _, same in groupby(parts, lambda records: records.partition):
+            first, *others = same
+            for records in (first, *others[-1:]):
+                for index in outer_rows(records):
+                    yield from runs_of(as_json(records.part(slice(index, index + 1)), self._registry, "rows"))
 
     def _unambiguous(self, facts: Facts, run: RecordRun) -> RecordRun:
         """Return a run without the tombstones that may delete another row, and mark those as bad."""

@@ -8,6 +8,7 @@ import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from ...model import Columns
 from .records import RecordRun, named_key
 from .state import Fact, Facts
 
@@ -54,14 +55,19 @@ def unsent_values(
     return None
 
 
+def outer_rows(records: Columns) -> list[int]:
+    """Return the indexes of the first and the last record with a value. Their columns show a migration between them."""
+    rows = [index for index, value in enumerate(records.values) if value]
+    return rows[:1] + rows[1:][-1:]
+
+
 def _layouts(run: RecordRun) -> Iterator[_Layout]:
     shape, records = run
     if shape.filled:
         yield _Layout(records.timestamps_ms[0], records.topic, shape.key, dict(shape.filled))
     elif shape.is_from_debezium and not (shape.schema_types or shape.unavailable or shape.is_obsolete):
         # Without a schema, any column may have a default, and a run does not end at a migration.
-        rows = [index for index, value in enumerate(records.values) if value]
-        for index in rows[:1] + rows[1:][-1:]:
+        for index in outer_rows(records):
             if columns := dict.fromkeys(named_key(records.values[index]), True):
                 yield _Layout(records.timestamps_ms[index], records.topic, shape.key, columns)
 

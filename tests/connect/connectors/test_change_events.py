@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import date, timedelta
 from decimal import Decimal
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -144,6 +145,17 @@ async def test_other_new_fields_of_rows_with_a_schema_are_added(row_sink, name, 
     await write_rows(flattened(event("c", 1, 7), name))
     await write_rows(flattened(with_column(2, kind, 8), name))
     assert await rows("id, w") == [(1, None), (2, 8)]
+
+
+async def test_iceberg_decodes_few_rows_to_notice_a_migration(lake):
+    rows = [flattened(event("c", number, 7)) for number in range(50)] + [flattened(MIGRATED[-1][1])]
+    batch = Batch(lake.record(value, key, (("trace", b"%d" % at),)) for at, (key, value) in enumerate(rows))
+    with (
+        patch("ottla.connect.connectors.iceberg.changes.as_json", wraps=as_json) as decode,
+        pytest.raises(ConfigError, match="renamed v to w"),
+    ):
+        await lake.sink(keys=["id"]).write(batch)
+    assert decode.call_count == 2
 
 
 async def test_iceberg_refuses_other_keys_for_flattened_events(lake):
