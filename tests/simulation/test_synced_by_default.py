@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from ottla.broker.coordinator.transaction.markers import MarkerSender
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.client import Client
 from ottla.log.directory import flusher
@@ -142,6 +143,33 @@ def test_another_client_of_a_single_node_reads_a_transaction_as_soon_as_it_is_co
         await start(cluster)
         await as_client(cluster, commit)
 
+    check(story, brokers=1)
+
+
+def test_a_single_node_confirms_a_commit_whose_markers_are_late(monkeypatch) -> None:
+    async def write_late(*arguments):
+        await asyncio.sleep(600)
+        return await write(*arguments)
+
+    async def commit(client: Client) -> None:
+        await client.admin.create_topic("t", 1)
+        async with client.transaction("id") as transaction:
+            await transaction.send("t", b"value")
+        assert not await visible(client)
+        await asyncio.sleep(600)
+        assert await visible(client) == [b"value"]
+
+    async def visible(client: Client) -> list[bytes]:
+        client.cluster.unstable_commits.clear()  # otherwise the read waits for the marker
+        async with client.consumer("t") as consumer:
+            return [record.value async for record in consumer.read_to_end()]
+
+    async def story(cluster: SimulatedCluster) -> None:
+        await start(cluster)
+        await as_client(cluster, commit)
+
+    write = MarkerSender._write
+    monkeypatch.setattr(MarkerSender, "_write", write_late)
     check(story, brokers=1)
 
 

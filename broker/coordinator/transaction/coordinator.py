@@ -235,6 +235,8 @@ TRANSACTION_TOPIC_CONFIGS = {
 }
 HOLD_S = 0.5
 """How long a request waits for the end of the previous transaction. Kafka's clients retry after fixed pauses."""
+MARKERS_WAIT_S = 3.0
+"""How long a single node delays the response to a commit for its markers. The SDK gives up an attempt after 5 s."""
 _FATAL = frozenset({ErrorCode.INVALID_PRODUCER_ID_MAPPING, ErrorCode.INVALID_TXN_STATE, ErrorCode.PRODUCER_FENCED})
 """Refusals that depend on the shard's state, and that no producer retries."""
 
@@ -312,7 +314,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 and not response.error
                 and len(self._manager.image.brokers) == 1
             ):
-                await shard.until_ended(name, self._commit_timeout_s)
+                await shard.until_ended(name, MARKERS_WAIT_S)
             if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or observed_s(clock) >= until_s:
                 return response
 
