@@ -3,11 +3,13 @@
 | anomaly | meaning |
 |---|---|
 | full-disk-stops-readers | a read, a commit, a deletion or the end of a job has failed, or has taken long |
-| full-disk-stops-workers | a group has not taken a job that was sent before the disks filled |
+| full-disk-stops-workers | a group has not taken a job that was sent before the disks filled, and whose key was free |
 | full-disk-stops-writers | the same for a write, although only one disk is full and the others had time to take over |
 """
 
 from collections.abc import Iterable
+from math import inf
+from typing import Any
 
 from ..history import Fault, Op, Pair, paired
 from ..spans import spans_of
@@ -70,4 +72,25 @@ def _untaken(pairs: list[Pair], start_ns: int, end_ns: int) -> list[tuple[str, i
     sent = {value for f, at_ns, value in done if f == "job-send" and at_ns < start_ns}
     taken = {(job["group"], job["value"]) for f, at_ns, job in done if f == "job-take" and at_ns < end_ns}
     groups = {each.begin.value["group"] for each in pairs if each.begin.f == "job-take"}
-    return sorted({(group, value) for group in groups for value in sent} - taken)
+    behind = _behind_their_keys(done, start_ns, end_ns)
+    return sorted({(group, value) for group in groups for value in sent} - taken - behind)
+
+
+def _behind_their_keys(done: list[tuple[str, int, Any]], start_ns: int, end_ns: int) -> set[tuple[str, int]]:
+    """Return the jobs of ordered queues that follow a job which was taken during the fault, and not finished early."""
+    takes = [(at_ns, job) for f, at_ns, job in done if f == "job-take" and "key" in job]
+    finished = {
+        (job["group"], job["partition"], job["offset"])
+        for f, at_ns, job in done
+        if f == "job-settle" and job["how"] in ("ack", "reject") and at_ns < end_ns - PATIENCE_NS
+    }
+    running = {
+        (job["group"], job["partition"], job["key"]): job["offset"]
+        for at_ns, job in takes
+        if start_ns + TAKE_OVER_NS <= at_ns < end_ns and (job["group"], job["partition"], job["offset"]) not in finished
+    }
+    return {
+        (job["group"], job["value"])
+        for _, job in takes
+        if running.get((job["group"], job["partition"], job["key"]), inf) < job["offset"]
+    }
