@@ -1,6 +1,7 @@
 """One clock decides nothing permanent: whole nodes and workers in the simulator."""
 
 import asyncio
+from contextlib import nullcontext
 from functools import partial
 from unittest import mock
 
@@ -9,12 +10,14 @@ from aiohttp import ClientSession
 
 from ottla.backup.contents import Backup, StoredFile, encode_backup
 from ottla.broker.server import coordinators
+from ottla.client.cluster.cluster_time import ClusterTime
 from ottla.streams import App, tumbling
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.chaos import story as chaos
 from tests.helpers.fake_clock import DAY_S, HOUR_S
 from tests.simulation.signals import as_client, check
 from tests.simulation.tiered import run_tiered
+from tests.soak.known_faults import expected_failure, known_fault
 
 pytestmark = pytest.mark.slow
 
@@ -315,7 +318,10 @@ def test_no_clock_makes_the_records_of_a_streams_application_late(hosts, skews_s
     check(story, brokers=1)
 
 
-def test_a_window_counts_the_records_that_follow_a_jump_of_all_machines():
+@pytest.mark.parametrize(
+    "late_s", [0, pytest.param(10, marks=known_fault("the worker learns of the new time after over 3 s"))]
+)
+def test_a_window_counts_the_records_that_follow_a_jump_of_all_machines(late_s):
     app = App("sales", idle="3s")
     app.stream("sales", key=int, value=int).window(tumbling("2s", grace=0)).count("counts").final().to("totals")
 
@@ -325,13 +331,16 @@ def test_a_window_counts_the_records_that_follow_a_jump_of_all_machines():
 
     async def story(cluster):
         worker = await run_worker(cluster, app)
-        cluster.loop.passed_s += 8 * DAY_S
-        await as_client(cluster, sell)
+        with mock.patch.object(ClusterTime, "note") if late_s else nullcontext():
+            cluster.loop.passed_s += 8 * DAY_S
+            await as_client(cluster, sell)
+            await asyncio.sleep(late_s)
         await asyncio.sleep(25)
         assert not worker.done(), worker.result()
-        assert await as_client(cluster, totals) == [1]
+        assert await as_client(cluster, totals) == [1], "the window lacks its record"
 
-    check(story, brokers=3)
+    with expected_failure("the window lacks its record"):
+        check(story, brokers=3)
 
 
 def test_the_last_backup_is_the_newest_whatever_the_clock_has_shown():

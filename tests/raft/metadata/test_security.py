@@ -8,6 +8,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from ottla.broker.security.accounts import certified_login
+from ottla.broker.security.authorizer import Authorizer
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.consensus.wal_format import Append, encode_file_header, encode_record
@@ -67,6 +69,8 @@ from ottla.raft.metadata.security.commands import (
 from ottla.raft.metadata.security.decisions import ACLS_MAX, TOKENS_MAX, USERS_MAX
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.tools.wal_dump import dump_wal
+from ottla.wire.tls import CertifiedUser
+from tests.soak.known_faults import expected_failure, known_fault
 
 CREDENTIAL = Credential("SCRAM-SHA-256", b"salt", 4096, b"k" * 32, b"K" * 32)
 CONTROL_FRAME_MAX = 2 << 20
@@ -202,6 +206,14 @@ def test_a_later_user_does_not_get_the_permissions_that_an_earlier_release_has_l
     assert not machine.security.users
     machine(DeleteAcls((AclFilter(principal=f"User:{name}"),)))
     assert refusals_to_add(machine, name) == []
+
+
+@known_fault("the permissions of a removed user look like those of a user whom only an identity provider knows")
+def test_an_outside_login_does_not_get_the_permissions_that_an_earlier_release_has_left() -> None:
+    authorizer = Authorizer(upgraded_with_permissions_of("x").security)
+    login = certified_login(CertifiedUser("x", None))
+    with expected_failure("may read"):
+        assert not authorizer.decide(login.principal, "10.0.0.1", "read", "topic", "pay").allowed, "x may read"
 
 
 def test_permissions_may_be_granted_in_advance_after_an_upgrade() -> None:
