@@ -247,11 +247,16 @@ class SimulatedTransport(asyncio.Transport):
             self._network.soon(self.process, self._drain)
 
     def _drain(self) -> None:
-        self._draining = False
+        self._draining = has_read = False
         while self._received and not self.dead and self._protocol is not None:
             data = self._received[0]
-            if self._reading_paused and not (isinstance(data, _Ended) and data.error is not None):
+            is_reset = isinstance(data, _Ended) and data.error is not None
+            if self._reading_paused and not is_reset:
                 return
+            if is_reset and has_read:  # a real loop first runs the tasks that the data has woken
+                self._drain_soon()
+                return
+            has_read = True
             self._received.popleft()
             self._read(data, self._protocol)
 
