@@ -67,6 +67,7 @@ class ClusterClock:
         self._origin_ms: int | None = None  # None until the first agreement
         self._is_confirmed = self._is_of_majority = False
         self._is_in_use = False  # the logs are open, so something may have been stamped
+        self._lowest_origin_ms = 0  # of the wall clock, from ``begin`` until the first agreement
         self._jumps: tuple[Jump, ...] = ()
         self._last_run_ms: int | None = None  # its last expiry time, until the cluster time is known
         self.on_due_jump: Callable[[], None] = lambda: None
@@ -82,6 +83,8 @@ class ClusterClock:
         local_ms = self.local_ms()
         if 0 <= local_ms - self._compared_ms < RECHECK_MS:
             return local_ms
+        if self._origin_ms is None:
+            self._lowest_origin_ms = min(self._lowest_origin_ms, self._origin_of(local_ms))
         skew_ms = self._skew_of(local_ms)
         if abs(skew_ms) > SKEW_MS_MAX and not self.is_alone:
             return local_ms - skew_ms
@@ -165,11 +168,10 @@ class ClusterClock:
     def confirm(self, time_ms: int) -> None:
         """Adopt the time of a majority of several machines."""
         origin_ms = self._origin_of(time_ms)
-        if self._origin_ms is None and self._is_in_use:  # so what it has stamped meanwhile may look too old
-            self._note_jump(min(origin_ms, self._origin_of(self.local_ms())), origin_ms)
-        elif self._origin_ms is not None and self._is_in_use:
-            self._note_jump(self._origin_ms, origin_ms)
-        if self._origin_ms is not None and origin_ms - self._origin_ms > SKEW_MS_MAX:
+        old_ms = self._origin_before(origin_ms)
+        if self._is_in_use:
+            self._note_jump(old_ms, origin_ms)
+        if origin_ms - old_ms > SKEW_MS_MAX:
             self.jumped_s = self.monotonic()
         self._origin_ms, self._is_confirmed, self.is_alone = origin_ms, True, False
         self._ticked_s, self._compared_ms, self._is_of_majority = self.monotonic(), 0, True
@@ -189,8 +191,7 @@ class ClusterClock:
             self._agreed_s = self._ticked_s
         if self.is_alone:
             origin_ms = self._origin_of(self.local_ms())
-            if self._origin_ms is not None:
-                self._note_jump(self._origin_ms, origin_ms)
+            self._note_jump(self._origin_before(origin_ms), origin_ms)
             self._origin_ms, self._is_of_majority = origin_ms, False
             self._compare_with_last_run()
         if self._jumps and self.due_jumps():
@@ -199,11 +200,18 @@ class ClusterClock:
     def begin(self, last_run_ms: int | None = None) -> None:
         """Note that the node opens its logs. ``last_run_ms`` is the last expiry time of its previous run."""
         self._is_in_use, self._last_run_ms = True, last_run_ms
+        self._lowest_origin_ms = self._origin_of(self.local_ms())
         self._compare_with_last_run()
 
     def accept(self, jumps: Collection[Jump]) -> None:
         """Let things expire by the time after these jumps."""
         self._jumps = tuple(jump for jump in self._jumps if jump not in jumps)
+
+    def _origin_before(self, new_ms: int) -> int:
+        """Return the origin by which the node has stamped until now. Its wall clock may have been corrected since."""
+        if self._origin_ms is not None:
+            return self._origin_ms
+        return min(new_ms, self._lowest_origin_ms, self._origin_of(self.local_ms())) if self._is_in_use else new_ms
 
     def _compare_with_last_run(self) -> None:
         if self._last_run_ms is not None and self._origin_ms is not None:

@@ -42,6 +42,19 @@ def test_heartbeats_that_have_waited_for_a_paused_controller_do_not_vote():
         assert votes.verdict({}, [0, 1, 2], now_s).time_ms == expected
 
 
+@pytest.mark.parametrize("is_alone", [False, True])
+@pytest.mark.parametrize("is_wrong_at_first", [False, True])
+def test_a_stamp_does_not_expire_if_its_clock_is_corrected_before_the_first_vote(is_wrong_at_first, is_alone):
+    local_ms = NOW - YEAR if is_wrong_at_first else NOW
+    clock = ClusterClock(SimpleNamespace(now_ms=lambda: local_ms, monotonic=lambda: 0.0), 3600)
+    clock.begin()
+    local_ms = NOW - YEAR
+    stamp_ms = clock.now_ms()
+    local_ms = NOW
+    clock.set_alone(True) if is_alone else clock.confirm(NOW)
+    assert (clock.now_ms(), clock.expiry_ms()) == (NOW, stamp_ms)
+
+
 def test_nothing_expires_when_both_clocks_of_a_node_jump():
     ahead_ms = 0
     clock = ClusterClock(SimpleNamespace(now_ms=lambda: NOW + ahead_ms, monotonic=lambda: ahead_ms / 1000), 3600)
