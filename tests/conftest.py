@@ -23,7 +23,12 @@ from tests.helpers.forms import select_form
 from tests.helpers.tiers import TIERS, beyond_quick_cases, tier_of
 from tests.processes import nursery
 
-pytest_plugins = ["tests.helpers.delayed_metadata", "tests.helpers.scheduling", "tests.soak.seeds"]
+pytest_plugins = [
+    "tests.helpers.delayed_metadata",
+    "tests.helpers.log_capture",
+    "tests.helpers.scheduling",
+    "tests.soak.seeds",
+]
 select_form()  # before anything imports the data path
 for _variable in (
     "REQUIRE_ALL",
