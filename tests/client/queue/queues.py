@@ -8,6 +8,7 @@ import pytest
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.testing import LocalCluster, cluster
 from tests.client.both_apis import connect_with, with_cluster
+from tests.helpers.polling import until
 
 SECONDS_MAX = 120
 
@@ -34,6 +35,10 @@ async def put(client, topic, *values, partitions=3, **configs):
 
 
 async def dead_letters(client, topic, count):
+    async def exists():
+        return any(each.name == f"dlq.{topic}" for each in await client.admin.list_topics())
+
+    await until(exists, "the first dead letter has created its topic", interval_s=0.05)
     found = []
     async with client.consumer(f"dlq.{topic}") as consumer:
         async for record in consumer:
