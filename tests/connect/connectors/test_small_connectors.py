@@ -62,6 +62,7 @@ async def test_a_source_of_ten_lines_loses_and_repeats_nothing(tmp_path: Path) -
     assert sorted(value or b"" for _, _, value in found) == [b"a0", b"a1", b"a2", b"a3", b"b0", b"b1", b"b2", b"b3"]
 
 
+@limited
 async def test_a_sink_of_twenty_lines_keeps_a_table_up_to_date(url: str, database: Any) -> None:
     await database.execute("CREATE TABLE people (id bigint PRIMARY KEY, name text)")
 

@@ -127,6 +127,7 @@ async def test_a_response_without_a_cursor_is_written_when_it_changes(site: tupl
     assert len(await check_source(lambda: configured(HttpPollSource, settings), every=20)) == 2
 
 
+@limited
 async def test_a_killed_sink_sends_everything(site: tuple[str, Site]) -> None:
     url, server = site
 

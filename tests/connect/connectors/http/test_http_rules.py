@@ -103,6 +103,7 @@ def test_retry_after_is_a_number_or_a_date() -> None:
     assert [retry_after_s(now | {"Retry-After": text}) for text in texts] == [7, 120, 9, 0, 0, 86_400]
 
 
+@limited
 async def test_a_server_that_refuses_for_a_while_gets_everything(server: Server) -> None:
     @asynccontextmanager
     async def fault() -> AsyncIterator[None]:

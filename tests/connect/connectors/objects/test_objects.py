@@ -39,6 +39,7 @@ __all__ = ["endpoint", "settings", "store"]  # fixtures
 DAY_MS = 86_400_000
 
 
+# Only the tier limits this test, because a slower machine interrupts the write at more points.
 async def test_a_killed_sink_writes_each_record_once(store: Any, settings: dict[str, Any]) -> None:
     async def read() -> dict[str, list[bytes]]:
         lines: dict[str, list[bytes]] = {}
@@ -126,6 +127,7 @@ async def test_two_processes_cut_objects_at_midnight(store: Any, settings: dict[
 
 
 @pytest.mark.nightly
+@limited
 async def test_a_store_that_refuses_for_a_while_gets_each_day_once(store: Any, settings: dict[str, Any]) -> None:
     @asynccontextmanager
     async def fault() -> AsyncIterator[None]:

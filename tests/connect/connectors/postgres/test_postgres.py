@@ -173,6 +173,7 @@ async def test_a_preview_leaves_the_position_of_a_stopped_source_alone(url: str,
     assert await slots() == before
 
 
+@limited
 async def test_a_killed_sink_leaves_the_right_rows(url: str, database: Any) -> None:
     from ottla.connect.connectors.postgres import PostgresSink
 

@@ -50,6 +50,7 @@ async def test_a_killed_source_loses_and_repeats_nothing(url: str, monkeypatch: 
     assert b"a field is no text" in (reason or b"")
 
 
+@limited
 async def test_a_killed_sink_loses_and_repeats_nothing(url: str) -> None:
     from redis.asyncio import Redis
 
@@ -99,6 +100,7 @@ async def test_an_entry_that_the_server_has_no_memory_for_comes_later(url: str) 
     await sink.close()
 
 
+@limited
 async def test_each_part_of_a_routed_record_is_an_entry(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     from redis.asyncio import Redis
 

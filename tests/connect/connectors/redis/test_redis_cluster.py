@@ -36,6 +36,7 @@ def cluster(urls, monkeypatch):
         client.flushall()
 
 
+@limited
 @pytest.mark.parametrize("stream", ["{topic}-{partition}", "{topic}-{{partition}}"])
 async def test_a_killed_sink_loses_and_repeats_nothing_in_any_shard(cluster, stream):
     names = [stream.replace("{partition}", str(number)).replace("{topic}", "copy") for number in range(4)]

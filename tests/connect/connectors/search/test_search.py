@@ -96,6 +96,7 @@ async def check_moved_keys(url: str) -> None:
         await sink.close()
 
 
+@limited
 async def check_documents(url: str) -> None:
     async with ClientSession(url) as client:
 

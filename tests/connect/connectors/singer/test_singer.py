@@ -110,6 +110,7 @@ async def test_nothing_is_left_of_a_tap_that_hangs(
     await until(has_ended)
 
 
+@limited
 async def test_a_killed_sink_writes_everything(commands: tuple[str, str], tmp_path: Path) -> None:
     file = tmp_path / "rows"
 

@@ -88,6 +88,7 @@ async def test_what_is_missing_is_named(file: str, tmp_path: Path) -> None:
             )
 
 
+@limited
 async def test_a_killed_sink_leaves_the_right_rows(file: str) -> None:
     async def read() -> list[Any]:
         rows = run(file, "SELECT id, name, at, more FROM people ORDER BY id")
