@@ -1,7 +1,5 @@
 """The memory and the steps for a batch are bounded also by its counts of records and headers."""
 
-import tracemalloc
-
 import pytest
 from hypothesis import given, strategies as st
 
@@ -14,6 +12,7 @@ from ottla.log.config import LogConfig
 from ottla.log.errors import CorruptBatch, InvalidBatch
 
 from ...compatibility.differential.batches import CODECS, LOG_APPEND_TIME, ZSTD, Batch, Record
+from ...helpers.memory import peak_bytes
 from ..builders import NOW_MS
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
@@ -88,15 +87,13 @@ def test_a_piece_needs_little_memory_and_too_many_headers_are_not_decoded(monkey
     monkeypatch.setattr(pieces, "RECORD_HEADERS_MAX", 200)
     batch = with_headers(*range(200), 5000)
     data, read = batch.decompressed(), []
-    tracemalloc.start()
-    try:
+
+    def decode() -> None:
         with pytest.raises(CorruptBatch, match="5000 headers"):
             read.extend(piece.next_offset for piece in decoded_pieces(batch, data))
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert read[-1] == 200
-    assert peak < len(data)
+        assert read[-1] == 200
+
+    assert peak_bytes(decode) < len(data)
     assert len(list(batch.records())) == 201, "consumers read it"
 
 

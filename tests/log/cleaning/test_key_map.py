@@ -1,6 +1,5 @@
 """The map of a pass of compaction: its memory, and that it never takes one key for another."""
 
-import tracemalloc
 from types import SimpleNamespace
 
 from hypothesis import given, strategies as st
@@ -8,17 +7,17 @@ from hypothesis import given, strategies as st
 from ottla.broker.cleaning.log_cleaner import LogCleanerSettings
 from ottla.log.cleaning.key_map import BYTES_PER_KEY, OFFSETS_MAX, KeyMap
 from ottla.log.model import Offset
+from tests.helpers.memory import peak_bytes
 
 
 def test_what_a_key_costs() -> None:
     keys = KeyMap(5000 * BYTES_PER_KEY, Offset(0))
-    tracemalloc.start()
-    try:
+
+    def fill() -> None:
         assert all(keys.put(b"key-%030d" % number, Offset(10**12 + number)) for number in range(5000))
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert (keys.size_bytes + peak) / len(keys) < 25
+        assert len(keys) == 5000
+
+    assert (keys.size_bytes + peak_bytes(fill)) / 5000 < 25
 
 
 def test_the_default_buffer_takes_five_million_keys_but_a_small_log_needs_little() -> None:

@@ -1,7 +1,5 @@
 """The work of compaction follows the keys and the changes, not the size of the log."""
 
-import tracemalloc
-
 import pytest
 
 from ottla.log.batch import rebuilding
@@ -14,6 +12,7 @@ from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerId
 from ottla.log.segment.segment import SegmentFacts
 from ottla.log.segment.txn_index import AbortedTransaction
+from tests.helpers.memory import peak_bytes
 from tests.log.builders import PARTITION, TOPIC_ID, batch, whole
 from tests.log.cleaning.compacting import clean, make
 from tests.log.housekeeping import drive, log_cleaner_of, manager_of, records_of
@@ -80,14 +79,9 @@ def test_a_batch_of_many_records_needs_little_memory_for_each(monkeypatch: pytes
     stored = [make([(b"%d" % (number % 1500), None if number % 7 else b"") for number in range(2000)])]
     expected = bytes(clean(stored)[0].buffer)
     monkeypatch.setattr(rebuilding, "LISTED_SPANS_MAX", 10)
-    tracemalloc.start()
-    try:
-        (kept,) = clean(stored)
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
+    (kept,) = clean(stored)
     assert bytes(kept.buffer) == expected
-    assert peak < 8 * stored[0].size_bytes
+    assert peak_bytes(lambda: clean(stored)) < 8 * stored[0].size_bytes
 
 
 def test_the_spans_of_a_large_batch_can_be_indexed(monkeypatch: pytest.MonkeyPatch) -> None:
