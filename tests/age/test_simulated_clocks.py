@@ -71,6 +71,7 @@ def host_that(cluster, leads):
     return next(each.host for each in cluster.running() if each.node.components.quorum.is_leader == leads)
 
 
+@pytest.mark.quick_cases(skew_s=1)
 @pytest.mark.parametrize("skew_s", [YEAR_S, -YEAR_S])
 @pytest.mark.parametrize("who", ["controller", "follower", "starting", "isolated"])
 def test_a_node_with_a_wrong_clock_is_named_and_nothing_is_lost(who, skew_s):
@@ -283,6 +284,7 @@ async def run_worker(cluster, app):
     return worker
 
 
+@pytest.mark.quick_cases(hosts=2)
 @pytest.mark.parametrize("is_repartitioned", [False, True])
 @pytest.mark.parametrize(
     ("hosts", "skews_s"),
@@ -427,6 +429,7 @@ def test_a_jump_of_one_machine_deletes_nothing_in_the_remote_store(is_deleted):
     run_tiered(story, replication=1, config={"retention.ms": 7 * DAY_S * 1000}, settings=settings)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("workload", "age"), [("queue", "node+1y"), ("streams", "8d-stopped")])
 def test_a_fault_test_runs_with_an_age(workload, age):
     verdict = chaos.run_seed(1, chaos.Config(workload=workload, nemeses=("kill",), seconds=8, rate=5, age=age)).verdict

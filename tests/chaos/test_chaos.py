@@ -46,7 +46,7 @@ def test_clients_make_progress_while_disks_are_full(workload: str, kind: str) ->
     assert lived.effects["full"]
 
 
-@pytest.mark.quick_cases(workload=2)
+@pytest.mark.nightly
 @pytest.mark.parametrize("workload", ["txn", "deletion", "queue", "idem"])
 @pytest.mark.parametrize("seed", range(1))
 def test_the_same_holds_for_tiered_topics_with_a_faulty_store(workload: str, seed: int) -> None:

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.nightly
 def test_ordinary_jobs_run_above_all_lowered_bounds() -> None:
     command = [
         sys.executable,

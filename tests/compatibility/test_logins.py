@@ -306,6 +306,7 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
     assert (ran.returncode, ran.stdout) == (0, "t\n"), ran.stderr
 
 
+@pytest.mark.nightly
 @pytest.mark.real_system
 @pytest.mark.skipif(not shutil.which("java"), reason="java is not installed")
 @pytest.mark.skipif(not JARS or not Path(JARS).is_dir(), reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars")

@@ -210,6 +210,7 @@ class History:
             self.remote_reads += query.kind == READ and query.number < local and bool(expected)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [0])
 async def test_a_tiered_and_a_local_topic_give_each_client_the_same_results(seed: int, tmp_path: Path) -> None:
     flags = ["--remote", str(tmp_path / "store"), *(f"--set={each}" for each in (*SETTINGS, LONG_SESSION))]

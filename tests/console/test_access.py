@@ -59,6 +59,7 @@ def row(page: Page, text: str) -> Locator:
     return page.get_by_role("row").filter(has_text=text)
 
 
+@pytest.mark.nightly
 def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "users"))
     expect(page.get_by_text("No users yet")).to_be_visible()
@@ -110,6 +111,7 @@ def test_the_clients_are_listed_and_found(page: Page, servers: LocalCluster) -> 
         expect(row(page, MARKUP)).to_contain_text("0 B/s")  # a rate needs two readings
 
 
+@pytest.mark.quick_cases(look=1)
 @pytest.mark.parametrize("look", ["light", "dark", "phone"])
 def test_every_screen_is_accessible(browser: Browser, servers: LocalCluster, look: str) -> None:  # noqa: F811
     from axe_playwright_python.sync_playwright import Axe

@@ -364,6 +364,7 @@ def test_keys_lead_through_the_screens(page: Page, servers: LocalCluster) -> Non
     expect(page.get_by_role("heading", name="logs")).to_be_visible()
 
 
+@pytest.mark.quick_cases(look=1)
 @pytest.mark.parametrize("look", ["light", "dark", "phone"])
 def test_every_screen_is_accessible(browser: Browser, messages: list[str], servers: LocalCluster, look: str) -> None:
     from axe_playwright_python.sync_playwright import Axe

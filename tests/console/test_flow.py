@@ -67,6 +67,7 @@ def writing(servers: LocalCluster, client_id: str, topic: str, partition: int, k
             done.result()
 
 
+@pytest.mark.nightly
 def test_the_flow_leads_through_an_application_and_connectors(
     page: Page, servers: LocalCluster, tmp_path: Path
 ) -> None:

@@ -117,6 +117,7 @@ TWO_CLICKS = "button => { button.click(); button.click(); }"
 """Two clicks before the page can render anything."""
 
 
+@pytest.mark.quick_cases(use=9)
 @pytest.mark.parametrize("use", USES, ids=lambda use: f"{use.screen} {use.opener}")
 def test_a_form_sends_once_keeps_its_text_and_shows_warnings(page: Page, servers: LocalCluster, use: Use) -> None:
     """The test responds in place of the node, so nothing changes, and no latency hides a second request."""

@@ -111,6 +111,7 @@ def expire_backlog(ledger):
     wait_until(lambda: ledger.log_starts("payments") == ledger.deleted["payments"])
 
 
+@pytest.mark.nightly
 def test_each_view_equals_the_ledger(scene):
     with ExitStack() as members:
         cause_incidents(scene, members)
@@ -149,6 +150,7 @@ def leads_all(scene, topic):
     return found is not None and {partition["leader"] for partition in found["partitions"]} == {1}
 
 
+@pytest.mark.nightly
 def test_no_view_is_wrong_while_nodes_fail(scene):
     with ExitStack() as members:
         cause_incidents(scene, members)

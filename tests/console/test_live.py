@@ -39,6 +39,7 @@ def go_live(opened, servers, topic):  # noqa: F811
         opened.get_by_role("button", name="Go live").click()
 
 
+@pytest.mark.nightly
 def test_a_page_that_nobody_sees_keeps_no_connection_and_misses_nothing(browser, servers, messages):  # noqa: F811
     make(servers, "seen")
     context = browser.new_context()

@@ -52,6 +52,7 @@ def shown(capsys: pytest.CaptureFixture[str], servers: LocalCluster, *arguments:
     return json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.nightly
 def test_a_connector_is_seen_paused_and_removed(
     page: Page,
     messages: list[str],  # noqa: F811

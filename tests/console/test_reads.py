@@ -112,6 +112,7 @@ def pass_time_until_visible(page: Page, selector: str) -> None:
     expect(page.locator(selector).first).to_be_visible()
 
 
+@pytest.mark.quick_cases(screen=12)
 @pytest.mark.parametrize("screen", PAGES)
 def test_a_page_says_only_what_it_knows(shared_page: tuple[Page, Node], servers: LocalCluster, screen: str) -> None:
     page, node = shared_page

@@ -71,6 +71,7 @@ def test_pages_are_merged_by_time_and_have_dates(page: Page, servers: LocalClust
     expect(page.get_by_role("button", name="Show later records")).to_have_count(0)
 
 
+@pytest.mark.quick_cases(kind=1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_records_are_written_and_edited_by_schema(page: Page, servers: LocalCluster, kind: str) -> None:
     create(servers, topic := f"orders-{kind}", 1)

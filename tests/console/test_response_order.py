@@ -29,6 +29,7 @@ SCREENS = {
 HEADINGS = "main :is(h1, h2, .events p:first-child strong):not(.urgent ~ * *)"
 
 
+@pytest.mark.quick_cases(screen=1)
 @pytest.mark.parametrize("step", [1, -1], ids=["in order", "reversed"])
 @pytest.mark.parametrize("screen", SCREENS)
 def test_the_order_of_responses_does_not_move_parts(page, servers, screen, step):  # noqa: F811

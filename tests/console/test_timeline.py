@@ -84,6 +84,7 @@ def servers(now_s) -> Iterator[LocalCluster]:
         yield running
 
 
+@pytest.mark.nightly
 def test_a_past_incident_is_found_and_followed(page, servers, now_s):  # noqa: F811
     flood_s = now_s - FLOOD_AGE_S
     page.goto(url(servers, "overview"))

@@ -22,6 +22,7 @@ def install(host: Host) -> dict[str, list[str]]:
     return page
 
 
+@pytest.mark.nightly
 @pytest.mark.real_system
 def test_clients_work_on_the_host_and_in_containers(host: Host) -> None:
     install(host)

@@ -24,6 +24,7 @@ def test_the_build_fails_without_the_compiled_data_path() -> None:
     assert f"RUN {REQUIRED} /opt/ottla/bin/pip install" in (CLONE / "Dockerfile").read_text()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "form",
     [pytest.param("interpreted", marks=pytest.mark.real_system), pytest.param("compiled", marks=pytest.mark.nightly)],

@@ -14,6 +14,7 @@ from .control_plane import ROOT
 pytestmark = pytest.mark.real_system
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "steps",
     [

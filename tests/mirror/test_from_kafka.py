@@ -209,6 +209,7 @@ def forgotten_producer(servers: str) -> None:
     assert not producer.flush(30)
 
 
+@pytest.mark.nightly
 async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
     kafka: tuple[str, str], tmp_path: Path
 ) -> None:

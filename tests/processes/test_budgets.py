@@ -28,6 +28,7 @@ MB = 1 << 20
 TIME_S = 240
 
 
+@pytest.mark.nightly
 async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path) -> None:
     budget = 96 * MB
     certificate, _, ca = node_files(tmp_path)
@@ -60,6 +61,7 @@ async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path
         node.assert_no_logged_error()
 
 
+@pytest.mark.nightly
 async def test_a_thousand_readers_that_never_read_stay_within_the_budget(tmp_path) -> None:
     budget, path = Settings().inflight_bytes_max, "/v1/topics/t/records"
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)

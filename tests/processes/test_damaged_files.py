@@ -31,6 +31,7 @@ async def secure(node: NodeProcess, ca: Path, *, plain_text: bool) -> dict[str, 
     return files_of(node)
 
 
+@pytest.mark.quick_cases(harm=2)
 @pytest.mark.parametrize("harm", HARMS)
 async def test_a_secured_node_replaces_its_other_files(tmp_path: Path, harm: str) -> None:
     secret, ca = tmp_path / "cluster.key", tmp_path / "ca.pem"

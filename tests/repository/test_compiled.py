@@ -142,6 +142,7 @@ def site(wheel: Path, tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_compiled_wheel_is_installed_and_removed_completely(wheel: Path, tmp_path: Path) -> None:
     assert f"-cp3{sys.version_info.minor}-" in wheel.name
@@ -155,6 +156,7 @@ def test_a_compiled_wheel_is_installed_and_removed_completely(wheel: Path, tmp_p
     assert not list(site.iterdir())
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_without_a_compiler_the_source_distribution_gives_the_interpreted_form(clone: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(clone, tmp_path / "clone")
@@ -193,12 +195,14 @@ def test_only_what_has_changed_is_compiled_again(clone: Path, cache: Path, tmp_p
     assert compiled_again(copy, cache) == ["sample.c"]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_other_flags_compile_everything_again(clone: Path, cache: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(clone, tmp_path / "clone")
     assert compiled_again(copy, cache, CFLAGS="-O0") == ["_cython_runtime.c", "sample.c"]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_second_installation_compiles_nothing(clone: Path, wheel: Path, tmp_path: Path) -> None:
     cache = wheel.parent / "cache"
@@ -213,6 +217,7 @@ def test_a_second_installation_compiles_nothing(clone: Path, wheel: Path, tmp_pa
     assert form(tmp_path / "site") == "so None"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_damaged_entry_is_compiled_again(clone: Path, cache: Path, tmp_path: Path) -> None:
     [entry] = cache.glob("*.sample.*")

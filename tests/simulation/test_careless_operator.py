@@ -215,6 +215,7 @@ class Operator:
             assert await self.read() == self.records
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_each_undo_is_exact_or_says_what_is_missing(seed):

@@ -10,24 +10,14 @@ from .damage.scene import STOPS, scene_of
 pytestmark = pytest.mark.slow
 
 QUICK = (
-    Run("clean", "logs/P/N.* first", "delete"),
-    Run("clean", "logs/P/N.txnindex middle", "empty"),
     Run("clean", "raft/wal/N.wal last", "flip"),
     Run("clean", "logs/P/N.log middle", "flip"),
-    Run("clean", "logs/P/N.log middle", "delete"),
     Run("clean", "logs/P/N.txnindex middle", "delete"),
-    Run("clean", "logs/P/N.timeindex middle", "cut-between"),
-    Run("clean", "logs/P/ID.N.keys first", "flip"),
     Run("clean", "logs/P/partition.metadata", "flip"),
-    Run("clean", "logs/recovery-point-offset-checkpoint", "cut"),
-    Run("clean", "logs/meta.properties", "flip"),
     Run("clean", "identity.json", "flip"),
     Run("killed", "logs/log-start-offset-checkpoint", "delete"),
     Run("last", "logs/P/N.log first", "delete"),
-    Run("last", "logs/P/partition.metadata", "empty"),
-    Run("last", "logs/log-start-offset-checkpoint", "delete"),
     Run("last", "raft/wal/N.wal last", "delete"),
-    Run("last", "raft/*", "delete"),
 )
 
 

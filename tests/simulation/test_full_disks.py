@@ -154,6 +154,7 @@ def test_compaction_frees_a_full_disk(live_keys):
     run(story, 1)
 
 
+@pytest.mark.nightly
 def test_the_trash_gives_up_its_inodes_and_new_topics_leave_some_to_groups():
     async def story(cluster, client):
         storage = cluster.members["b1"].storage

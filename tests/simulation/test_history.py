@@ -90,6 +90,7 @@ def test_history_outlives_the_replacement_of_every_disk(seed: int) -> None:
     play(story, seed, ends_equal=False)
 
 
+@pytest.mark.nightly
 def test_each_incident_of_a_node_is_one_event(seed: int) -> None:
     async def story(scene: Scene) -> None:
         cluster = scene.cluster
@@ -143,6 +144,7 @@ def test_a_full_disk_is_an_event_and_loses_no_history(seed: int) -> None:
     play(story, seed, ends_equal=False)
 
 
+@pytest.mark.nightly
 def test_a_node_says_when_its_disk_will_be_full_and_which_topics_fill_it(monkeypatch) -> None:
     monkeypatch.setattr(disk_forecast, "WINDOWS", ((1_800, 60),))
     monkeypatch.setattr(disk_forecast, "RECORDED_S_MIN", 400)

@@ -99,7 +99,7 @@ def test_a_new_cluster_has_no_problem():
     check(story)
 
 
-@pytest.mark.quick_cases(fault=5)
+@pytest.mark.quick_cases(fault=2)
 @pytest.mark.parametrize("fault", ALL)
 def test_all_interfaces_name_the_same_first_problem(fault):
     begin, code = ALL[fault]

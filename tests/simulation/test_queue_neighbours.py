@@ -17,6 +17,7 @@ pytestmark = pytest.mark.slow
 LIMIT, BACKLOG, OTHERS = 3, 600, 150
 
 
+@pytest.mark.quick_cases(trouble=1)
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 8))])
 @pytest.mark.parametrize("trouble", ["slow", "failing", "postponing", "flooding"])
 def test_a_bad_neighbour(trouble, seed, monkeypatch):

@@ -307,6 +307,7 @@ def test_a_restore_takes_over_from_an_undeleted_topic_and_a_name_of_two_topics_i
 # --- copies of a cluster ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick_cases(later=1)
 @pytest.mark.parametrize("later", [12, 60])
 @pytest.mark.parametrize("mistake", ["trim", "delete"])
 def test_a_copy_deletes_no_part_of_the_original(later: int, mistake: str) -> None:

@@ -29,6 +29,7 @@ async def sent(client):
         return sorted([record.value async for record in consumer.read_to_end()])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [0, 1])
 def test_each_period_has_one_job(seed, monkeypatch):
     async def story(cluster):

@@ -44,6 +44,7 @@ def voters_seen_by(cluster, host) -> set[int]:
     return {*cluster.members[host].node.components.quorum.position.voters.voters}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("size", [0, 200_000], ids=["small: the vote is last", "throttled: the replicas are last"])
 def test_a_successor_is_settled_when_it_has_the_replicas_and_the_vote(size: int) -> None:
     async def story(cluster) -> None:

@@ -96,6 +96,7 @@ def run(story) -> None:
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
+@pytest.mark.quick_cases(reader=2)
 @pytest.mark.parametrize("reader", READERS)
 def test_all_disks_are_slow(reader: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:

@@ -29,6 +29,7 @@ def reported(t: Tiered) -> tuple[list[tuple[str, str]], str]:
     return [(each.labels["activity"], each.labels["code"]) for each in samples], " ".join(p.text for p in problems)
 
 
+@pytest.mark.quick_cases(method=1)
 @pytest.mark.parametrize(("method", "activity"), [("read", "read"), ("create", "write"), ("delete", "delete")])
 def test_a_refused_kind_of_request_is_reported_until_it_works(method: str, activity: str) -> None:
     async def story(t: Tiered) -> None:

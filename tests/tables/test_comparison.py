@@ -18,6 +18,7 @@ from range(300) numbers(n)
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.real_system
 @pytest.mark.interpreted
 def test_every_way_gives_the_results_of_the_original(tmp_path):

@@ -82,6 +82,7 @@ def cluster(tmp_path):
             runner.run(made.__aexit__())
 
 
+@pytest.mark.quick_cases(name=2)
 @pytest.mark.parametrize("name", SERVERS)
 def test_each_committed_order_gives_one_record_and_is_handled(name, connection, cluster, tmp_path):
     seed = list(SERVERS).index(name)

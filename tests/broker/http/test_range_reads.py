@@ -155,6 +155,7 @@ async def compare(client, session, topic: str, isolation: str, rng: random.Rando
     return results if await consumed(client, topic, isolation) == rows else []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", CONFIGS)
 @pytest.mark.parametrize("seed", range(2))
 async def test_range_reads_equal_a_consumer(servers: LocalCluster, kind: str, seed: int, monkeypatch) -> None:

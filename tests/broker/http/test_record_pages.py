@@ -65,6 +65,7 @@ class _AbortError(Exception):
     pass
 
 
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_each_committed_record_comes_once_whatever_its_time(servers: LocalCluster, seed: int) -> None:
     rng, topic, committed, written = random.Random(seed), f"disordered-{seed}", [], 0

@@ -55,6 +55,7 @@ def renewed(totals):
     return totals.log_bytes, totals.led, totals.under_replicated, totals.unstable_records_max, lines
 
 
+@pytest.mark.quick_cases(workload=2)
 @pytest.mark.parametrize("workload", SETUPS)
 def test_the_totals_follow_all_changes(workload, seed, monkeypatch):
     sizes, differences, check = set(), [], Invariants._check_replicas

@@ -13,6 +13,7 @@ def check(seed: int, case: Case) -> None:
     assert not findings, f"{findings}\nagain: {case.command(seed)} --trace FILE"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "case",
     [Case("cut-link", "coordinator", seconds=90), Case("delay", "controller", second="death", seconds=90)],

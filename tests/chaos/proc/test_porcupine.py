@@ -49,6 +49,7 @@ def test_it_accepts_only_linearizable_histories(name: str, porcupine: Path, tmp_
     assert rejected == ({} if name in LINEARIZABLE else {"registers/k": "Illegal"})
 
 
+@pytest.mark.nightly
 @pytest.mark.processes
 def test_it_accepts_real_nodes_under_a_kill_a_pause_and_a_partition(porcupine: Path, tmp_path: Path) -> None:
     if (reason := sandbox.why_not()) is not None:

@@ -45,6 +45,7 @@ def test_a_disk_loses_only_unsynced_data(disks, tmp_path):
     assert code == 0, (tmp_path / "output").read_text()
 
 
+@pytest.mark.nightly
 @pytest.mark.real_system
 @pytest.mark.processes
 def test_nodes_and_connectors_survive_a_power_cut(disks, tmp_path):

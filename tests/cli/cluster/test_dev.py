@@ -28,6 +28,7 @@ def ottla(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[by
     return subprocess.run([*OTTLA, *arguments], input=stdin, capture_output=True, timeout=TIMEOUT_S, check=False)
 
 
+@pytest.mark.nightly
 def test_a_laptop_cluster_from_start_to_ctrl_c(tmp_path: Path) -> None:
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     command = [*OTTLA, "dev", "-n", "1", "--ephemeral", "--base-http", "0"]

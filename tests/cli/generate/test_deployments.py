@@ -36,7 +36,7 @@ def planned(kind: str, directory: Path, capsys: pytest.CaptureFixture[str]) -> l
     return [*of_kubernetes(capsys.readouterr().out, directory, secret)]
 
 
-@pytest.mark.quick_cases(kind=1)
+@pytest.mark.nightly
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", ["systemd", "k8s"])
 def test_the_nodes_form_a_cluster_store_records_and_stop(

@@ -152,6 +152,7 @@ def test_tasks_run_in_the_order_of_their_priorities(project):
     assert "cannot have a priority" in project.run("with_key(plain.using(priority=1), 7).enqueue()", code=1)[1]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("expression", "attempts", "error"),
     [

@@ -38,6 +38,7 @@ def set_queue(project, **settings):
         client.admin.set_queue(f"{project.prefix}workers", retry_s=(0.01, 0.01), **settings)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", [(), ("--timeout", "10s", "-c", "2")], ids=["threads", "processes"])
 def test_each_ending_has_its_result(project, options):
     project.options["results"] = True
@@ -48,6 +49,7 @@ def test_each_ending_has_its_result(project, options):
     assert dict(zip(endings, lines, strict=True)) == endings
 
 
+@pytest.mark.nightly
 def test_a_task_that_kills_its_worker_fails_and_can_be_retried(project):
     project.options["results"] = True
     set_queue(project, attempts=1, lock_s=5)
@@ -82,6 +84,7 @@ def test_a_result_exists_from_enqueue_on(project, outbox):
     assert project.run(BEFORE_ANY_WORKER)[0] == [["READY"], ["READY"] * 2 + ["TaskResultDoesNotExist"] * 4, [[1]]]
 
 
+@pytest.mark.nightly
 def test_only_a_finished_result_expires(project):
     project.options["results"] = "1ms"
     enqueue = "say(plain.using(run_after=timezone.now() + timedelta(days)).enqueue().id)"
@@ -96,6 +99,7 @@ def test_only_a_finished_result_expires(project):
     assert configs["retention.ms"] == "86400001"
 
 
+@pytest.mark.nightly
 def test_a_result_outlasts_the_name_of_its_function(project):
     project.options["results"] = True
     [[name]], _ = project.run("say(evaluates.enqueue('6 * 7').id)")
@@ -172,6 +176,7 @@ def test_a_log_handler_of_a_worker_may_use_the_orm(project):
         assert "exit code 3" in next_output(worker)[0]
 
 
+@pytest.mark.nightly
 def test_mistakes_in_a_schedule_are_named(project):
     mistakes = {
         "'schedule' is unknown": {"schedule": 30},
@@ -205,6 +210,7 @@ def test_a_task_that_is_too_large_rolls_its_transaction_back(project):
     assert project.records(f"{project.prefix}default") == []
 
 
+@pytest.mark.nightly
 def test_a_task_that_a_stop_interrupts_is_ready_again(project):
     project.options["results"] = True
     [[name]], _ = project.run("say(evaluates.enqueue('say() or time.sleep(1000)').id)")
@@ -215,6 +221,7 @@ def test_a_task_that_a_stop_interrupts_is_ready_again(project):
     assert project.run(f"say(status_of({name!r}))")[0] == [["READY"]]
 
 
+@pytest.mark.nightly
 def test_one_refusal_names_all_grants_of_a_worker(tmp_path, shared):
     project = Project(tmp_path, shared.running)
     project.options |= {

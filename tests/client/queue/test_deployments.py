@@ -74,6 +74,7 @@ async def left(client, topic) -> int:
     return found.waiting + found.held + found.delayed
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(2))
 async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client, servers, tmp_path, seed):
     """With odd seeds, one job kills the process that runs it.

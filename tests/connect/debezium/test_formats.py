@@ -151,6 +151,7 @@ def check(source, table, form, rows, *, is_typed=True):
     assert wrong == {}
 
 
+@pytest.mark.quick_cases(target=1)
 @pytest.mark.parametrize("form", FORMATS)
 @pytest.mark.parametrize("target", ["created", "equal", "wider"])
 @limited
@@ -208,6 +209,7 @@ async def test_parquet(source, form, tmp_path):
     check(source, "things", form, rows)
 
 
+@pytest.mark.quick_cases(form=2)
 @pytest.mark.parametrize("form", FORMATS)
 @limited
 async def test_opensearch(source, search, form):

@@ -41,6 +41,7 @@ def test_voters_may_change_move_and_be_lost_meanwhile() -> None:
         assert verdict.error is None, f"seed {seed}: {verdict.error}\n{verdict.lines}"
 
 
+@pytest.mark.quick_cases(name=1)
 @pytest.mark.parametrize("name", [name for name, bug in BUGS.items() if bug.changing])
 def test_a_planted_bug_is_found_where_voters_change(name: str) -> None:
     seed = BUGS[name].caught_by

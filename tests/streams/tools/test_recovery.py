@@ -105,6 +105,7 @@ async def test_a_load_by_partitions_needs_a_reset_and_no_grace_period(site):
     assert (await site.values("final"), await waiting(site, app)) == ([2, 2], {})
 
 
+@pytest.mark.quick_cases(rekeyed=1)
 @pytest.mark.parametrize("rekeyed", [False, True])
 @on_a_site
 async def test_a_fast_clock_makes_no_record_late_while_a_connector_writes_its_backlog(site, rekeyed):

@@ -81,6 +81,7 @@ def rewrite_and_expire(table):
     table.maintenance.expire_snapshots().by_ids(list(earlier)).commit()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("kills", "read"),
     [
@@ -115,6 +116,7 @@ def test_an_appended_table_has_each_offset_once(lake, processes, kills, read):
     assert [tuple(row.values()) for row in rows] == [(number, *divmod(number, PARTITIONS)) for number in range(total)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("changes", "kills", "unchanged", "read"),
     [

@@ -40,6 +40,7 @@ DAY_MS = 86_400_000
 
 
 # Only the tier limits this test, because a slower machine interrupts the write at more points.
+@pytest.mark.nightly
 async def test_a_killed_sink_writes_each_record_once(store: Any, settings: dict[str, Any]) -> None:
     async def read() -> dict[str, list[bytes]]:
         lines: dict[str, list[bytes]] = {}

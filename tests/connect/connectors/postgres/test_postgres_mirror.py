@@ -182,6 +182,7 @@ async def test_a_copy_is_published_although_its_source_dies_before_the_report(sy
         await sink.stop()
 
 
+@pytest.mark.quick_cases(seed=2)
 @pytest.mark.real_system
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_copies_equal_their_source(seed, systems, tmp_path):

@@ -20,7 +20,7 @@ from .programs import STREAMS, Pipeline, Release
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.quick_cases(seed=3)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(30))
 def test_results_stay_right_through_random_releases(seed: int, tmp_path: Path) -> None:
     trace = tmp_path / "trace.txt"
@@ -114,6 +114,7 @@ def test_the_history_of_a_planted_bug_passes_without_it(script) -> None:
     assert difference(SEEDS[script][0], script=script) is None
 
 
+@pytest.mark.quick_cases(plant=2)
 @pytest.mark.parametrize("plant", BUGS, ids=lambda plant: plant.__name__)
 def test_a_planted_bug_is_noticed(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     script, symptom = BUGS[plant]
