@@ -3,6 +3,7 @@
 The judges of tests/connect/contract allow no gap, repeat or stop here. And both must give their outputs the same names.
 """
 
+import re
 import signal
 
 import pytest
@@ -13,6 +14,7 @@ from tests.connect.contract.origins import SOURCES
 from tests.connect.contract.sink_stories import SinkStory
 from tests.connect.contract.source_stories import SourceStory
 from tests.connect.contract.workers import Fault, fork_server
+from tests.soak.known_faults import expected_failure, known_fault
 from tests.upgrade.releases import Release
 
 from .releases import LAST
@@ -25,17 +27,19 @@ NAMES = {
     "parquet": "{output}/{partition}/{previous_end:019}.parquet",
     "parquet_objects": "all/{output}/{partition}/{previous_end:019}.parquet",
     "redis": "{output}-{partition} {end}-0",
-    "http": "{topic}-{partition}-{offset}{suffix}",
+    "http": "{topic}-{partition}-{offset}-SUFFIX",
     "opensearch": "{key} version {end}",
     "elasticsearch": "{key} version {end}",
 }
 """The name of a file or object, the id in a stream or index, or the idempotency key, by its first record."""
+SUFFIX = re.compile(r"(?<=-)[0-9a-f]{12}$")
+"""Each record has its own. If it differs when the record is sent again, the judge finds a repeat."""
 
 
 class Upgrades:
     def __init__(self, services, forks, released_forks, directory):
         super().__init__(services, released_forks, directory)
-        self._forks, self._suffixes = (forks, released_forks), {}
+        self._forks = forks, released_forks
 
     async def upgrade(self):
         self.forks = self._forks[0]
@@ -65,8 +69,9 @@ class SinkUpgrades(Upgrades, SinkStory):
                 output = "output" if self.is_routed else first.topic
                 ends = [each.offset + 1 for each in self.log.values() if each[:2] == first[:2] and each < first]
                 offsets = {"end": first.offset + 1, "previous_end": max(ends, default=first.offset)}
-                suffix = self._suffixes.setdefault((cell.kind, first.topic), name[name.rfind("-") :])  # never changes
-                assert name == NAMES[cell.kind].format(output=output, suffix=suffix, **offsets, **first._asdict())
+                assert SUFFIX.sub("SUFFIX", name) == NAMES[cell.kind].format(
+                    output=output, **offsets, **first._asdict()
+                )
 
         await super().run()
         await self.each(check_names)
@@ -88,8 +93,9 @@ RELEASED_SINKS = [kind for kind, row in SINKS.items() if "custom_sinks" not in r
 
 
 def cases(rows, histories, quick):
-    for family, kinds in families(rows).items():
+    for family, members in families(rows).items():
         for name, history in histories.items():
+            kinds = [kind for kind in members if (kind, name) != ("http", "killed")]  # pinned below
             yield case(kinds, history, id=f"{family}-{name}", nightly=name not in quick)
             routed = [kind for kind in kinds if kind not in ("iceberg", "upsert")]  # they refuse that
             yield case(routed, f"route {history}", id=f"{family}-routed_{name}", nightly=f"routed_{name}" not in quick)
@@ -104,6 +110,14 @@ def released_forks(tmp_path_factory):
 @pytest.mark.parametrize(("kinds", "history"), list(cases(RELEASED_SINKS, SINK_HISTORIES, {"routed_uncommitted"})))
 async def test_sinks_continue_exactly_under_the_same_names(services, forks, released_forks, tmp_path, kinds, history):
     await SinkUpgrades(services, forks, released_forks, tmp_path).play(kinds, history)
+
+
+@pytest.mark.slow
+@known_fault("a worker of 0.5.0 derives other record ids")
+async def test_a_record_keeps_its_id_in_a_rollback(services, forks, released_forks, tmp_path):
+    history = "send run upgrade send run send kill_before_commit roll_back run"
+    with expected_failure(r"\d+ repeated: [^']*'\]"):
+        await SinkUpgrades(services, forks, released_forks, tmp_path).play(["http"], history)
 
 
 @pytest.mark.parametrize(("kinds", "history"), list(cases(SOURCES, HISTORIES, ())))
