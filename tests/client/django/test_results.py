@@ -283,7 +283,8 @@ def test_an_application_lasts_through_kills_deploys_and_a_failover(tmp_path):
         for number, fault in enumerate(faults, 1):
             wait_until(lambda number=number: supervised_ticks() >= 45 * number)
             fault()
-        wait_until(lambda: supervised_ticks() > PERIODS + 30 and web.poll() is not None)
+        # The task that kills its worker has 20 attempts, and each may wait for the lock of the one before it.
+        wait_until(lambda: supervised_ticks() > PERIODS + 30 and web.poll() is not None, timeout_s=600)
         assert next_output(web) == ["FAILED"] * 9 + ["SUCCESSFUL"] * 170
         for key in range(10):
             assert [int(n) for n, _ in groupby((tmp_path / f"key{key}").read_text().split())] == [*range(key, 170, 10)]
