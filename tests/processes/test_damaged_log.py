@@ -18,9 +18,10 @@ async def test_a_damaged_log_is_quarantined_and_refetched(tmp_path, clean):
             await load.until_acknowledged(500)
         await until_in_sync(cluster.servers, "hurt")
         node = cluster.node(1)
-        if clean:
-            await node.stop()
-        else:
+        await node.stop()  # so that the journal, which would repair the segment, no longer has its records
+        if not clean:
+            await node.start()
+            await node.until_ready()
             await node.kill()
         logs = node.directory / "logs"
         segment = max(logs.glob("hurt-*/*.log"), key=lambda path: path.stat().st_size)
