@@ -72,6 +72,7 @@ async def test_a_slow_sync_deposes_and_fences_nobody(tmp_path):
     for node in cluster:
         node.command = COMMAND
     async with cluster, connect(cluster.servers) as client:
+        await client.admin.alter_broker_config(None, {"auto.demote": "report"})  # a demoted leader hands over
         await make_topic(cluster.servers, "load")
         await until_in_sync(cluster.servers, "load")
         before = await standing(client)
