@@ -49,7 +49,8 @@ def show_check(servers: str, config: Path | None, output: Output) -> int:
     """Print the pre-upgrade checks, and the order in which to upgrade the nodes. Returns 1 if a check fails, else 0."""
     file = read_config(config or CONFIG_FILE, optional=config is None)
     cluster, topics, settings = with_client(servers, _fetch_state)
-    checks = [*examine(cluster, topics), _settings(settings, _names_in(file))]
+    levels = _levels(cluster)
+    checks = [*examine(cluster, topics), _settings(settings, _names_in(file))] if levels.ok else [levels]
     order = order_of(cluster)
     if output is Output.table:
         show_table([check._asdict() for check in checks], UpgradeCheck._fields)
@@ -63,6 +64,8 @@ async def _fetch_state(
     client: "Client",
 ) -> "tuple[ClusterDescription, tuple[TopicMetadata, ...], dict[int, tuple[ConfigEntry, ...]]]":
     cluster = await describe_cluster(client)
+    if not _levels(cluster).ok:  # such a release may not know the other requests
+        return cluster, (), {}
     await require_permission(client, "describe", "topic")
     settings = {number: await client.admin.broker_config(BrokerId(number)) for number, _ in responses_of(cluster)}
     await _name_missing_users(client)
@@ -99,12 +102,8 @@ async def _refuse_left_permissions(client: "Client") -> None:
 
 def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[UpgradeCheck]:
     """Yield the checks of the cluster's own state: levels, nodes, replicas, quorum, disk space and installed files."""
-    from ottla.raft.peers.feature_levels import KNOWN
-
-    level, responses = level_of(cluster), dict(responses_of(cluster))
-    unfit = KNOWN.compatibility_error(level)
-    known = f"this release knows levels {KNOWN}, and the cluster is at level {level}"
-    yield UpgradeCheck("levels", unfit is None, known if unfit is None else f"This release does not fit: {unfit}.")
+    responses = dict(responses_of(cluster))
+    yield _levels(cluster)
     silent = [number for number in sorted(order_of(cluster)) if number not in responses]
     then = "Start them, or finish the upgrade with --without if they are gone for good"
     yield UpgradeCheck("nodes", not silent, f"{_named(silent)} do not answer. {then}." if silent else "all answer")
@@ -121,6 +120,15 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     replaced = replaced_installations(cluster)
     found = f"{replaced.text} {replaced.remedy}" if replaced else "no node reports that its files were replaced"
     yield UpgradeCheck("files", not replaced, found)
+
+
+def _levels(cluster: "ClusterDescription") -> UpgradeCheck:
+    from ottla.raft.peers.feature_levels import KNOWN
+
+    level = level_of(cluster)
+    unfit = KNOWN.compatibility_error(level)
+    known = f"this release knows levels {KNOWN}, and the cluster is at level {level}"
+    return UpgradeCheck("levels", unfit is None, known if unfit is None else f"This release does not fit: {unfit}.")
 
 
 def _quorum(voters: int, responding: int) -> UpgradeCheck:
