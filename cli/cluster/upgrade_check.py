@@ -51,10 +51,11 @@ def show_check(servers: str, config: Path | None, output: Output) -> int:
     cluster, topics, settings = with_client(servers, _fetch_state)
     levels = _levels(cluster)
     checks = [*examine(cluster, topics), _settings(settings, _names_in(file))] if levels.ok else [levels]
-    order = order_of(cluster)
+    order = order_of(cluster) if levels.ok else []
     if output is Output.table:
         show_table([check._asdict() for check in checks], UpgradeCheck._fields)
-        print(f"\norder    {_named(order)}: observers, voters, the quorum's leader last")
+        if order:
+            print(f"\norder    {_named(order)}: observers, voters, the quorum's leader last")
     else:
         show_document({"checks": [check._asdict() for check in checks], "order": order}, output)
     return EXIT_DONE if all(check.ok for check in checks) else EXIT_FAILED

@@ -5,7 +5,7 @@ from .sites import Sites, two_sites
 MB = 1_000_000
 
 
-def mirrored_rate(round_trip_s: float, megabytes: int) -> float:
+def mirrored_rate(round_trip_s: float, megabytes: int, flush: str = "ack") -> float:
     """Return the bytes per second at which one partition is mirrored, over a link of unlimited bandwidth."""
     rates = []
 
@@ -14,6 +14,9 @@ def mirrored_rate(round_trip_s: float, megabytes: int) -> float:
             replicas = s.b.cluster.running()[0].node.components.manager.replicas.values()
             return sum(each.log.size_bytes for each in replicas if each.name.topic == "bulk")
 
+        if flush != "ack":
+            for site in (s.a, s.b):
+                await site.admin.alter_broker_config(None, {"log.flush": flush})
         await s.a.admin.create_topic("bulk", 1)
         await s.a.send("bulk", *[bytes(MB)] * megabytes)
         s.a.cluster.delay("mirror", round_trip_s, s.a.cluster.hosts)

@@ -39,6 +39,7 @@ def test_a_mirror_reads_from_its_rack_until_that_follower_fails() -> None:
 
 @pytest.mark.nightly
 def test_a_backlog_gets_larger_fetches(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert mirrored_rate(0.06, 70, flush="os") > 3 * 4 * MB / 0.064  # without the time for syncs
     rate = mirrored_rate(0.06, 70)
     monkeypatch.setattr("ottla.mirror.copier.BACKLOG_BYTES", 0)
     assert rate > 2.5 * mirrored_rate(0.06, 70)

@@ -113,6 +113,12 @@ async def test_sinks_continue_exactly_under_the_same_names(services, forks, rele
 
 
 @pytest.mark.slow
+async def test_a_record_keeps_its_id_in_an_upgrade(services, forks, released_forks, tmp_path):
+    history = "send run send kill upgrade send run send kill run"
+    await SinkUpgrades(services, forks, released_forks, tmp_path).play(["http"], history)
+
+
+@pytest.mark.slow
 @known_fault("a worker of 0.5.0 derives other record ids")
 async def test_a_record_keeps_its_id_in_a_rollback(services, forks, released_forks, tmp_path):
     history = "send run upgrade send run send kill_before_commit roll_back run"

@@ -166,6 +166,7 @@ async def test_an_older_cluster_is_upgraded_only_with_a_full_stop(commit: str, t
             checked = await asyncio.to_thread(ottla, "upgrade", "check", "--servers", cluster.servers[0])
             assert checked.returncode == 1
             assert FULL_STOP in " ".join(checked.stdout.split()), checked.stdout + checked.stderr
+            assert "\norder " not in checked.stdout, "no rolling upgrade is possible"
             early = cluster.node(3)
             assert await early.stop() == 0
             early.environment = None
